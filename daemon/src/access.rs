@@ -30,12 +30,11 @@ use torus_metadata::{
     AuditEntry, Command, Error, IssuedCredentials, Member, MemberState, MetadataService, Privilege,
     Queries, Refusal, Token, Users,
 };
-use torus_raft::{RaftNode, RocksStorage};
 use uuid::Uuid;
 
 use crate::authorities::Authorities;
 use crate::links::Links;
-use crate::metadata_disk::METADATA_DIR;
+use crate::metadata_disk::has_member;
 use crate::options::Options;
 use crate::{login, privacy, tickets};
 
@@ -117,9 +116,7 @@ pub(crate) async fn establish(
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(cannot_read(&path, &error)),
     };
-    let metadata = identity.dir().join(METADATA_DIR);
-    let is_member =
-        identity.cluster()?.is_some() || RaftNode::identity_of(&RocksStorage, metadata)?.is_some();
+    let is_member = identity.cluster()?.is_some() || has_member(identity)?;
     let situation = Situation {
         is_insecure: options.is_insecure(),
         is_member,

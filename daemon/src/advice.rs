@@ -64,8 +64,6 @@ fn on_blocks(error: &BlockError) -> Option<&'static str> {
 
 /// Only damaged metadata is given up. After any other error it is still there.
 fn on_metadata(error: &RaftError) -> Option<&'static str> {
-    let damaged = "if the cluster has other members, move that directory away and start the daemon with \
-                   --join: it becomes a new member and keeps its blocks; otherwise see 'torusctl recover'";
     let errors = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
     let kind = errors.map(io::Error::kind).last();
     Some(match (error, kind) {
@@ -81,15 +79,14 @@ fn on_metadata(error: &RaftError) -> Option<&'static str> {
             | RaftError::SnapshotCorrupt { source: SnapshotError::Version { .. }, .. },
             _,
         ) => "start the version of Torus that wrote it",
-        (RaftError::Log { .. }, Some(ErrorKind::InvalidData)) => damaged,
-        (
-            RaftError::Foreign { .. }
-            | RaftError::Empty { .. }
-            | RaftError::Unreadable { .. }
-            | RaftError::SnapshotMissing { .. }
-            | RaftError::SnapshotCorrupt { .. },
-            _,
-        ) => damaged,
+        (RaftError::Empty { .. } | RaftError::Unreadable { .. }, _) => {
+            "if the cluster has other members, move that directory away and start the daemon with --join: it becomes a \
+             new member and keeps its blocks; otherwise see 'torusctl recover'"
+        }
+        _ if error.is_damage() => {
+            "if the cluster has other members, start the daemon with --join: it gets the metadata again and keeps its \
+             blocks; otherwise see 'torusctl recover'"
+        }
         _ => "check its disk, then start the daemon again",
     })
 }
@@ -138,7 +135,7 @@ mod tests {
         check(
             ErrorKind::InvalidData,
             expect![[
-                "cannot open the log in data/metadata/log: reason; if the cluster has other members, move that directory away and start the daemon with --join: it becomes a new member and keeps its blocks; otherwise see 'torusctl recover'"
+                "cannot open the log in data/metadata/log: reason; if the cluster has other members, start the daemon with --join: it gets the metadata again and keeps its blocks; otherwise see 'torusctl recover'"
             ]],
         );
     }

@@ -22,7 +22,7 @@ pub(crate) const METADATA_DIR: &str = "metadata";
 pub(crate) fn is_member(identity: &PeerIdentity) -> Result<bool, Failure> {
     let dir = identity.dir().join(METADATA_DIR);
     if identity.cluster()?.is_none() || !is_unmounted(&dir)? {
-        return Ok(RaftNode::identity_of(&RocksStorage, &dir)?.is_some());
+        return has_member(identity);
     }
     let dir = dir.display();
     Err(Failure::failed(format!(
@@ -46,6 +46,14 @@ pub(crate) async fn peer_without_file(options: &Options) -> PeerId {
         return peer.id;
     }
     PeerId(Uuid::new_v4())
+}
+
+/// Whether the folder of the metadata has a member, even a damaged one.
+pub(crate) fn has_member(identity: &PeerIdentity) -> Result<bool, Failure> {
+    match RaftNode::identity_of(&RocksStorage, identity.dir().join(METADATA_DIR)) {
+        Err(error) if error.is_damage() => Ok(true),
+        found => Ok(found?.is_some()),
+    }
 }
 
 /// Whether `dir` is an empty folder on the disk of its parent, or a link to nothing. Something else may be

@@ -11,9 +11,11 @@ mod backup;
 mod change;
 mod connectivity;
 mod core;
+mod damage;
 mod divergence;
 mod group;
 mod healing;
+mod incident;
 mod joining;
 mod leadership;
 mod level;
@@ -54,9 +56,10 @@ pub use torus_raft::{Change, DiskLatency, Entries, PeekedStream, Records, Storag
 use uuid::Uuid;
 
 use self::core::Core;
+use self::damage::Damage;
 use crate::client::Client;
 use crate::machine::image::Image;
-use crate::model::{FeatureLevel, NodeId};
+use crate::model::{FeatureLevel, Incident, NodeId};
 use crate::rpc::Backend;
 use crate::rpc::admin::AdminServer;
 use crate::server;
@@ -178,7 +181,7 @@ pub struct Member {
 
 impl Member {
     /// Starts the member from its folder. Without an identity in the folder, it joins a cluster or
-    /// waits.
+    /// waits. If the folder is damaged, it joins its cluster again.
     #[cfg(feature = "raft")]
     pub async fn start(options: MemberOptions) -> Result<Self, StartError> {
         Self::start_with(options, Tuning::default()).await
@@ -195,32 +198,28 @@ impl Member {
 
     async fn open(options: MemberOptions, tuning: Tuning) -> Result<Self, StartError> {
         let failed = |source| StartError::Raft { dir: options.dir.clone(), source };
-        let found = RaftNode::peek(&*tuning.storage, &options.dir).map_err(failed)?;
         let (requests, receiver) = mpsc::channel(16);
         let core = Arc::new(Core::new(options.clone(), tuning, requests));
-        if let Some(found) = found {
-            let incident = match found.divergence {
-                Some(why) => Some(divergence::prepare(&core, why).await.map_err(failed)?),
-                None => None,
-            };
-            let node = RaftNode::open(core.raft_options(), core.machine()).await.map_err(failed)?;
-            if let Some(known) = changed_address(&node, &options.address).await
-                && !options.has_moved
-            {
-                node.shutdown().await;
-                return Err(StartError::Address { known, given: options.address });
+        let mut damage = None;
+        match open_node(&core).await {
+            Ok(Some((node, incident))) => {
+                if let Some(known) = changed_address(&node, &options.address).await
+                    && !options.has_moved
+                {
+                    node.shutdown().await;
+                    return Err(StartError::Address { known, given: options.address });
+                }
+                lifecycle::install(&core, node, incident);
+                core.set_running();
             }
-            lifecycle::install(&core, node);
-            if let Some(incident) = incident {
-                core.spawn(divergence::report(Arc::clone(&core), incident));
-            }
-            core.set_running();
+            Ok(None) => {}
+            Err(error) => damage = Some(Damage::of(&core, error).map_err(failed)?),
         }
         let targets = core.targets();
-        if found.is_none() && !targets.is_empty() {
+        if core.node().is_none() && !targets.is_empty() {
             core.set_state(MemberState::Joining { members: targets });
         }
-        core.spawn(lifecycle::run(Arc::clone(&core), receiver));
+        core.spawn(lifecycle::run(Arc::clone(&core), receiver, damage));
         Ok(Self { core })
     }
 
@@ -332,6 +331,18 @@ impl Member {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
+}
+
+/// Starts the node of the member's folder, if there is one. Also returns what the operators have to be told.
+async fn open_node(core: &Core) -> Result<Option<(RaftNode, Option<Incident>)>, torus_raft::Error> {
+    let Some(found) = RaftNode::peek(&*core.tuning.storage, &core.options.dir)? else {
+        return Ok(None);
+    };
+    let incident = match found.divergence {
+        Some(why) => Some(divergence::prepare(core, why).await?),
+        None => None,
+    };
+    Ok(Some((RaftNode::open(core.raft_options(), core.machine()).await?, incident)))
 }
 
 /// The address of `node` in the group's membership, if it differs from `address`. A node that never

@@ -1,53 +1,173 @@
-//! The log of the metadata after a power failure, and after its disk was restored from an older copy.
+//! The log of the metadata after a power failure, after damage, and after its disk was restored from an older copy.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
-use torus_tests::{Cluster, ClusterOptions, Process, binary, run, wait_until};
+use torus_tests::{Cluster, ClusterOptions, Outcome, Process, binary, run, wait_until};
 
 const BOUND: Duration = Duration::from_secs(60);
 
-/// Adds a record to the metadata's log of which only the first bytes reached the disk.
-#[track_caller]
-fn tear(data_dir: &Path) {
-    let files = fs::read_dir(data_dir.join("metadata/log")).unwrap();
-    let files = files.map(|file| file.unwrap().path());
-    let mut logs: Vec<_> =
-        files.filter(|file| file.extension().is_some_and(|it| it == "log")).collect();
-    logs.sort();
-    let newest = logs.iter().rfind(|file| file.metadata().unwrap().len() > 0);
-    let newest = newest.expect("a log that was written to");
-    let mut bytes = fs::read(newest).unwrap();
-    // A checksum, a size of 200 bytes, and the type of a whole write.
-    bytes.extend([1, 2, 3, 4, 200, 0, 1]);
-    bytes.extend([0; 200]);
+fn one_daemon() -> Cluster {
+    Cluster::start(&ClusterOptions { daemons: 1, replication: 1, ..Default::default() })
+}
+
+/// The files below `metadata` with `part` in their names, in the order of the names.
+fn files(data_dir: &Path, part: &str) -> Vec<PathBuf> {
+    let folders = ["log", "snapshot"].map(|name| data_dir.join("metadata").join(name));
+    let files = folders.iter().flat_map(|dir| fs::read_dir(dir).unwrap());
+    let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+    files.retain(|file| file.file_name().unwrap().to_string_lossy().contains(part));
+    files.sort();
+    assert!(!files.is_empty(), "no file has {part} in its name");
+    files
+}
+
+/// Changes the newest file with `part` in its name.
+fn edit(data_dir: &Path, part: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    let newest = files(data_dir, part).pop().unwrap();
+    let mut bytes = fs::read(&newest).unwrap();
+    change(&mut bytes);
     fs::write(newest, bytes).unwrap();
 }
 
+/// Adds a record to the write-ahead log and to the manifest of which only the first bytes reached the disk.
+fn tear(data_dir: &Path) {
+    for part in [".log", "MANIFEST"] {
+        // A checksum, a size of 200 bytes, and the type of a whole write.
+        edit(data_dir, part, |bytes| {
+            bytes.extend([&[1, 2, 3, 4, 200, 0, 1], &[0; 200][..]].concat())
+        });
+    }
+}
+
+/// Damages the write that has created a volume.
+fn spoil_creation(data_dir: &Path, volume: &str) {
+    edit(data_dir, ".log", |bytes| {
+        let at = bytes.windows(volume.len()).position(|found| found == volume.as_bytes());
+        bytes[at.expect("the name of the volume")] ^= 0xff;
+    });
+}
+
+fn recover(data_dir: &Path, options: &[&str]) -> Outcome {
+    let recover = ["recover", "--yes", "--data-dir", data_dir.to_str().expect("a path in UTF-8")];
+    run(&binary("torusctl"), [&recover, options].concat(), BOUND)
+}
+
+#[track_caller]
+fn wait_for_volumes(cluster: &Cluster, expected: &[&str]) {
+    wait_until("the volumes are listed", BOUND, || {
+        let list = cluster.ctl(&["volume", "list"]);
+        if list.code == 0 { Ok(()) } else { Err(list) }
+    });
+    assert_eq!(cluster.volumes(), expected);
+}
+
+#[track_caller]
+fn wait_for_log(cluster: &mut Cluster, index: usize, text: &str) {
+    wait_until(&format!("the daemon says '{text}'"), BOUND, || {
+        let said = cluster.said(index);
+        if said.contains(text) { Ok(()) } else { Err(said) }
+    });
+}
+
 #[test]
-fn a_torn_last_record_stops_neither_the_daemon_nor_recover() {
-    let options =
-        ClusterOptions { daemons: 1, replication: 1, size: "64MiB", ..Default::default() };
-    let mut cluster = Cluster::start(&options);
+fn torn_writes_stop_neither_the_daemon_nor_recover() {
+    let mut cluster = one_daemon();
+    let dir = cluster.data_dir(0);
     cluster.create_volume("first", "16MiB");
     cluster.kill9(0);
-    tear(&cluster.data_dir(0));
+    tear(&dir);
     cluster.restart(0);
     cluster.create_volume("second", "16MiB");
 
     cluster.kill9(0);
-    let dir = cluster.data_dir(0);
     tear(&dir);
-    let recover = ["recover", "--yes", "--data-dir", dir.to_str().expect("a path in UTF-8")];
-    run(&binary("torusctl"), recover, BOUND).success();
+    recover(&dir, &[]).success();
     cluster.restart(0);
-    let list = wait_until("the volumes are listed", BOUND, || {
-        let list = cluster.ctl(&["volume", "list"]);
-        if list.code == 0 { Ok(list.stdout) } else { Err(list) }
+    wait_for_volumes(&cluster, &["first", "second"]);
+}
+
+#[test]
+fn deleted_log_files_lose_nothing_whether_the_daemon_runs_or_not() {
+    let mut cluster = one_daemon();
+    let dir = cluster.data_dir(0);
+    cluster.create_volume("first", "16MiB");
+    cluster.kill9(0);
+    let logs = files(&dir, ".log").into_iter().filter(|it| it.extension().unwrap() == "log");
+    logs.for_each(|file| fs::remove_file(file).unwrap());
+    cluster.restart(0);
+    cluster.create_volume("second", "16MiB");
+
+    fs::rename(dir.join("metadata/log"), cluster.folder().join("away")).unwrap();
+    wait_for_log(&mut cluster, 0, "they were written again");
+    cluster.create_volume("third", "16MiB");
+    cluster.kill9(0);
+    cluster.restart(0);
+    wait_for_volumes(&cluster, &["first", "second", "third"]);
+}
+
+#[test]
+fn a_member_with_a_damaged_log_waits_for_a_majority_and_gets_the_metadata_again() {
+    let options = ClusterOptions { replication: 3, size: "256MiB", ..Default::default() };
+    let mut cluster = Cluster::start(&options);
+    cluster.fill("precious", 2, "a");
+    wait_for_equal_members(&cluster);
+    // The founder has no --join, so it needs its own list of the others.
+    let dir = cluster.data_dir(0);
+    wait_until("the founder has noted the others", BOUND, || {
+        let noted = fs::read(dir.join("metadata/members")).unwrap_or_default();
+        let noted = String::from_utf8_lossy(&noted).into_owned();
+        let is_complete = [1, 2].iter().all(|other| noted.contains(&cluster.address(*other)));
+        if is_complete { Ok(()) } else { Err(noted) }
     });
-    assert!(list.contains("first") && list.contains("second"), "{list}");
+    cluster.kill9_all();
+    spoil_creation(&dir, "precious");
+    cluster.restart(0);
+    cluster.restart(1);
+    wait_for_log(&mut cluster, 0, "as soon as a majority of the voters runs");
+    let init = cluster.ctl(&["-C", &cluster.address(0), "init", "--unattended"]);
+    assert_ne!(init.code, 0, "{init}");
+    assert!(!dir.join("metadata/damaged").exists(), "it has given up nothing yet");
+
+    cluster.restart(2);
+    wait_until("an event names the damage", BOUND, || {
+        let events = cluster.ctl(&["events"]);
+        if events.stdout.contains("has replaced its damaged metadata") {
+            Ok(())
+        } else {
+            Err(events)
+        }
+    });
+    wait_for_equal_members(&cluster);
+    cluster.wait_until_healthy(BOUND);
+    assert_eq!(cluster.peers().len(), 3);
+    // A majority needs it now.
+    cluster.kill9(1);
+    cluster.create_volume("last", "16MiB");
+    cluster.assert_filled("precious", 2, "a");
+}
+
+#[test]
+fn the_only_member_with_a_damaged_log_is_led_to_what_is_left() {
+    let mut cluster = one_daemon();
+    let dir = cluster.data_dir(0);
+    cluster.fill("kept", 2, "a");
+    cluster.create_volume("given-up", "16MiB");
+    cluster.kill9(0);
+    spoil_creation(&dir, "given-up");
+    let log = cluster.folder().join("refused.log");
+    let mut refused = Process::start("torusd", &mut cluster.daemon_command(0), &log);
+    assert_ne!(refused.wait(BOUND), 0);
+    assert!(refused.log().contains("see 'torusctl recover'"), "{}", refused.log());
+
+    let careful = recover(&dir, &[]);
+    assert!(careful.code != 0 && careful.stderr.contains("add --lose-data"), "{careful}");
+    recover(&dir, &["--lose-data"]).success();
+    cluster.restart(0);
+    wait_for_volumes(&cluster, &["kept"]);
+    cluster.assert_filled("kept", 2, "a");
 }
 
 /// Waits until all members are up and have applied what is committed.

@@ -65,6 +65,7 @@ fn severity(kind: &str) -> Severity {
         | "path-down"
         | "peer-flapping"
         | "majority-lost"
+        | "metadata-damaged"
         | "metadata-differed"
         | "copies-missing"
         | "damage-found"

@@ -53,6 +53,8 @@ pub(super) struct Core {
     pub(super) is_connected: watch::Sender<bool>,
     /// When this process first reached a majority.
     pub(super) first_contact: OnceLock<Instant>,
+    /// If the folder was damaged at the start: the other members that it had.
+    pub(super) former_members: OnceLock<Vec<String>>,
     /// Whether the group has removed this member.
     pub(super) is_removed: watch::Sender<bool>,
     pub(super) leader_sessions: Mutex<Option<LeaderSessions>>,
@@ -97,6 +99,7 @@ impl Core {
             addresses: watch::Sender::new(own),
             is_connected: watch::Sender::new(true),
             first_contact: OnceLock::new(),
+            former_members: OnceLock::new(),
             is_removed: watch::Sender::new(false),
             leader_sessions: Mutex::default(),
             tenure_began: Notify::new(),
@@ -126,8 +129,10 @@ impl Core {
 
     /// The members to join. All daemons may have the same list, so the own address is left out.
     pub(super) fn targets(&self) -> Vec<String> {
-        let others = self.options.join.iter().filter(|address| **address != self.options.address);
-        others.cloned().collect()
+        let former = self.former_members.get().into_iter().flatten();
+        let former = former.filter(|address| !self.options.join.contains(address));
+        let all = self.options.join.iter().chain(former);
+        all.filter(|address| **address != self.options.address).cloned().collect()
     }
 
     pub(super) fn machine(&self) -> Applier {
@@ -171,9 +176,13 @@ impl Core {
         self.node.read().clone()
     }
 
-    /// The node, or the failure of a daemon without one.
+    /// The node, or the failure of a daemon without one. A daemon with a damaged folder belongs to a cluster, so nobody
+    /// must be advised to create one.
     pub(super) fn member(&self) -> Result<Arc<RaftNode>, Failure> {
-        self.node().ok_or(Failure::NotInitialised)
+        self.node().ok_or(match self.former_members.get() {
+            Some(_) => Failure::Unavailable,
+            None => Failure::NotInitialised,
+        })
     }
 
     pub(super) fn set_node(&self, node: RaftNode) -> Arc<RaftNode> {
@@ -380,7 +389,10 @@ impl Backend for Core {
 
     fn watch(&self, from: Option<Revision>, filter: Filter) -> WatchItems {
         let failed = |failure| stream::iter([Err(failure)]).boxed();
-        let Some(node) = self.node() else { return failed(Failure::NotInitialised) };
+        let node = match self.member() {
+            Ok(node) => node,
+            Err(failure) => return failed(failure),
+        };
         let (mut is_connected, stop) = (self.is_connected.subscribe(), self.stop.clone());
         let stopped = stop.clone();
         let items = self.replica.watch(from, filter, async move {

@@ -4,22 +4,15 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
 use torus_base::chain;
 use torus_raft::{Divergence, RaftNode};
 
-use super::backup;
 use super::core::Core;
-use crate::clock::now_ms;
+use super::{backup, incident};
 use crate::machine::backup::{Backup, BackupInfo};
 use crate::machine::image::Image;
-use crate::model::{Command, Incident};
-use crate::service::MetadataService;
-use crate::service::error::Error;
-
-const RETRY: Duration = Duration::from_secs(1);
+use crate::model::Incident;
 
 /// The member has stopped because it differs from the majority. It should be started again at once.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +26,7 @@ impl Diverged {
     }
 }
 
-/// Saves the state as a backup, before the start of the node discards it. Returns the incident to [`report`] then.
+/// Saves the state as a backup, before the start of the node discards it. Returns the incident to report then.
 pub(super) async fn prepare(
     core: &Core,
     divergence: Divergence,
@@ -60,12 +53,11 @@ pub(super) async fn prepare(
         }
         Err(error) => return Err(error),
     }
-    tracing::warn!("{message}");
     let kind = match divergence {
         Divergence::History => "changes-lost",
         Divergence::State => "metadata-differed",
     };
-    Ok(Incident { at_ms: now_ms(), kind: kind.to_owned(), subject: address.clone(), message })
+    Ok(incident::note(core, kind, message))
 }
 
 /// Writes a backup; durable on return, and atomic.
@@ -76,16 +68,4 @@ fn save(path: &Path, info: BackupInfo, image: &Image) -> io::Result<()> {
     file.sync_all()?;
     // Opening the node syncs the folder before it discards anything.
     fs::rename(partial, path)
-}
-
-/// Records the incident, as soon as the member can reach the leader.
-pub(super) async fn report(core: Arc<Core>, incident: Incident) {
-    let client = core.client();
-    loop {
-        match client.execute(Command::RecordIncident(incident.clone())).await {
-            // A cluster of an early level has no incidents.
-            Ok(_) | Err(Error::Refused(_)) => return,
-            Err(_) => tokio::time::sleep(RETRY).await,
-        }
-    }
 }

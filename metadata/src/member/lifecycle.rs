@@ -12,14 +12,15 @@ use torus_base::chain;
 use torus_raft::{Identity, RaftNode};
 
 use super::core::Core;
+use super::damage::Damage;
 use super::operator::{Answer, OperatorRequest};
 use super::{
-    Diverged, MemberState, backup, connectivity, group, healing, leadership, level, moving,
-    sessions,
+    Diverged, MemberState, backup, connectivity, group, healing, incident, leadership, level,
+    moving, sessions,
 };
 use crate::client::admin::AdminClient;
 use crate::machine::backup::Backup;
-use crate::model::{Command, GlobalMetadata, NodeId, Query, Refusal, Ring, RingVersion};
+use crate::model::{Command, GlobalMetadata, Incident, NodeId, Query, Refusal, Ring, RingVersion};
 use crate::rpc::Failure;
 use crate::rpc::admin::{AdminError, Applicant, Denied, InitOptions, Membership, Restored};
 use crate::service::MetadataService;
@@ -33,7 +34,11 @@ const RETRY_AFTER_REJECTION: Duration = Duration::from_secs(2);
 /// The pause between log lines that say what the daemon waits for.
 const REMINDER: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(core: Arc<Core>, mut requests: mpsc::Receiver<OperatorRequest>) {
+pub(super) async fn run(
+    core: Arc<Core>,
+    mut requests: mpsc::Receiver<OperatorRequest>,
+    mut damage: Option<Damage>,
+) {
     let mut targets = core.targets();
     // Requests to join that wait for the result.
     let mut waiting: Vec<Answer> = Vec::new();
@@ -56,7 +61,7 @@ pub(super) async fn run(core: Arc<Core>, mut requests: mpsc::Receiver<OperatorRe
         match joined {
             Ok(JoinResult::Joined(membership)) => {
                 // Not within the select, because writing the identity must not be cancelled.
-                let started = start_node(&core, membership).await;
+                let started = start_node(&core, membership, damage.take()).await;
                 for waiter in waiting.drain(..) {
                     reply(waiter, started.clone());
                 }
@@ -64,6 +69,7 @@ pub(super) async fn run(core: Arc<Core>, mut requests: mpsc::Receiver<OperatorRe
             Ok(JoinResult::NotYet(why)) => {
                 if reminded.elapsed() > REMINDER {
                     tracing::warn!(why, "still waiting to join the cluster");
+                    damage.iter().for_each(Damage::explain);
                     reminded = Instant::now();
                 }
                 tokio::time::sleep(RETRY).await;
@@ -101,8 +107,11 @@ pub(super) async fn run(core: Arc<Core>, mut requests: mpsc::Receiver<OperatorRe
     }
 }
 
-/// Refuses to create a cluster if one of `targets` may belong to one already.
+/// Refuses to create a cluster if this daemon or one of `targets` may belong to one already.
 async fn no_cluster_exists(core: &Core, targets: &[String]) -> Result<(), Denied> {
+    if core.former_members.get().is_some() {
+        return Err(Denied::Joining(targets.join(", ")));
+    }
     for target in targets {
         let waits = Some(Err(Denied::Failure(Failure::NotInitialised)));
         if AdminClient::probe(&core.tuning.dial, target).await != waits {
@@ -139,7 +148,7 @@ async fn create_cluster(core: &Arc<Core>, options: InitOptions) -> Result<Member
     }
     let cluster = uuid::Uuid::new_v4();
     let node = RaftNode::bootstrap(core.raft_options(), *cluster.as_bytes(), core.machine()).await;
-    install(core, node.map_err(|err| core.fail(err))?);
+    install(core, node.map_err(|err| core.fail(err))?, None);
     let initialised = initialise(core, options).await;
     core.set_running();
     initialised
@@ -149,7 +158,7 @@ async fn create_cluster(core: &Arc<Core>, options: InitOptions) -> Result<Member
 async fn restore(core: &Arc<Core>, backup: Backup) -> Result<Restored, Denied> {
     let restored = backup::create_group(core, backup).await?;
     let node = RaftNode::open(core.raft_options(), core.machine()).await;
-    install(core, node.map_err(|err| core.fail(err))?);
+    install(core, node.map_err(|err| core.fail(err))?, None);
     // The group can be used once this is answered.
     if let Err(err) = core.client().query(Query::Cluster).await {
         tracing::warn!(error = %err, "the restored group does not answer yet");
@@ -160,9 +169,12 @@ async fn restore(core: &Arc<Core>, backup: Backup) -> Result<Restored, Denied> {
     Ok(restored)
 }
 
-/// Starts to use a node: from now on the daemon is a member.
-pub(super) fn install(core: &Arc<Core>, node: RaftNode) {
+/// Starts to use a node: from now on the daemon is a member. Reports the `incident` that has led to it.
+pub(super) fn install(core: &Arc<Core>, node: RaftNode, incident: Option<Incident>) {
     let node = core.set_node(node);
+    if let Some(incident) = incident {
+        core.spawn(incident::report(Arc::clone(core), incident));
+    }
     core.spawn(sessions::run(Arc::clone(core), Arc::clone(&node)));
     core.spawn(group::run(Arc::clone(core), Arc::clone(&node)));
     core.spawn(leadership::keep_fit(Arc::clone(core), Arc::clone(&node)));
@@ -277,11 +289,17 @@ async fn members_after_rejection(core: &Core) -> Vec<String> {
 }
 
 /// Starts the node with the membership that the cluster assigned.
-async fn start_node(core: &Arc<Core>, membership: Membership) -> Result<Membership, Denied> {
+async fn start_node(
+    core: &Arc<Core>,
+    membership: Membership,
+    damage: Option<Damage>,
+) -> Result<Membership, Denied> {
+    let incident = damage.map(|damage| damage.set_aside(core)).transpose();
+    let incident = incident.map_err(|err| core.fail(err))?;
     let [cluster, group] = [membership.cluster, membership.group].map(|name| *name.as_bytes());
     let identity = Identity { cluster, group, node: membership.node.0 };
     let node = RaftNode::join(core.raft_options(), identity, core.machine()).await;
-    install(core, node.map_err(|err| core.fail(err))?);
+    install(core, node.map_err(|err| core.fail(err))?, incident);
     core.set_running();
     Ok(membership)
 }

@@ -28,6 +28,13 @@ pub enum RecoverError {
     NotInitialised { dir: PathBuf },
 }
 
+impl RecoverError {
+    /// Whether the folder has lost something that its member had stored.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Raft { source, .. } if source.is_damage())
+    }
+}
+
 /// The state of one member of a lost group.
 #[derive(Debug)]
 pub struct OfflineMember {
@@ -36,6 +43,13 @@ pub struct OfflineMember {
 }
 
 impl OfflineMember {
+    /// Reads what is left in a copy of a folder whose log [is damaged](RecoverError::is_damage). The copy is changed.
+    pub async fn salvage(dir: &Path) -> Result<Self, RecoverError> {
+        let salvaged = RaftNode::salvage(dir);
+        salvaged.map_err(|source| RecoverError::Raft { dir: dir.to_owned(), source })?;
+        Self::read(dir).await
+    }
+
     /// Reads the folder of a stopped member.
     pub async fn read(dir: &Path) -> Result<Self, RecoverError> {
         let replica = Arc::new(Replica::new());

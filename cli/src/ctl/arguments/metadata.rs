@@ -40,6 +40,9 @@ pub(crate) struct RecoverArguments {
     /// New address of the daemon, if it has changed
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) peer_address: Option<Address>,
+    /// Use what is left of damaged metadata, without the later changes
+    #[arg(long)]
+    pub(crate) lose_data: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,

@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tempfile::TempDir;
+use torus_base::chain;
 use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
 use torus_client::Failure;
 use torus_client::clock::{age, utc};
@@ -35,6 +36,16 @@ enum RecoverError {
         .dir.display()
     )]
     NoBlocks { dir: PathBuf },
+    #[error(
+        "{why}; if another member has intact metadata, recover that one; otherwise add --lose-data to use \
+         what is left here"
+    )]
+    Damaged { why: String },
+    #[error(
+        "{why}; too little is left to recover: recover another member, or move the folder 'metadata' away, \
+         start the daemon, and run 'torusctl metadata restore' with a backup; the blocks are kept"
+    )]
+    Lost { why: String },
     #[error("the address of this daemon is not known any more; give it with --peer-address")]
     NoAddress,
     #[error("cannot change {}", .path.display())]
@@ -57,13 +68,16 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Report, Failure>
     let changed = copy_all(&metadata, copy.path()).map_err(|source| io_error(&metadata, source))?;
     let changed_ms = changed.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let changed_ms = u64::try_from(changed_ms).unwrap_or(u64::MAX);
-    let member = OfflineMember::read(copy.path()).await?;
+    let (member, damage) = read(copy.path(), &metadata, arguments.lose_data).await?;
     drop(copy);
     identity.check_cluster(member.cluster())?;
     let known = member.address().map(str::to_owned);
     let given = arguments.peer_address.as_ref().map(ToString::to_string);
     let address = given.or(known).ok_or(RecoverError::NoAddress)?;
-    confirm(&describe(&member, changed_ms, &address), arguments.yes)?;
+    confirm(
+        &(damage.unwrap_or_default() + &describe(&member, changed_ms, &address)),
+        arguments.yes,
+    )?;
 
     let former = member.state().generation();
     let building = scratch(dir, "recovering")?;
@@ -92,6 +106,30 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Report, Failure>
         former_metadata: kept.display().to_string(),
     };
     Ok(Report::new(text, json))
+}
+
+/// Reads the `copy` of the folder `metadata`. Also returns a warning if only a part of it was left.
+async fn read(
+    copy: &Path,
+    metadata: &Path,
+    may_lose_data: bool,
+) -> Result<(OfflineMember, Option<String>), Failure> {
+    let explain =
+        |error| chain(&error).replace(&copy.display().to_string(), &metadata.display().to_string());
+    let why = match OfflineMember::read(copy).await {
+        Err(error) if error.is_damage() => explain(error),
+        read => return Ok((read?, None)),
+    };
+    if !may_lose_data {
+        return Err(RecoverError::Damaged { why }.into());
+    }
+    let member = OfflineMember::salvage(copy).await;
+    let member = member.map_err(|error| RecoverError::Lost { why: explain(error) })?;
+    let warning = format!(
+        "THE METADATA IS DAMAGED, AND MAY LACK ITS LAST CHANGES: {why}.\n\
+         Volumes can then lose data, as after a restore of the metadata.\n"
+    );
+    Ok((member, Some(warning)))
 }
 
 /// A temporary folder beside the metadata.

@@ -50,6 +50,8 @@ struct State {
     /// How often it was opened. A handle with an older number belongs to a dead process.
     opened: u64,
     exists: bool,
+    /// Whether it has lost synced batches, which opening it notices.
+    is_damaged: bool,
     /// Whether a batch is being written.
     busy: bool,
     mode: DiskMode,
@@ -75,6 +77,7 @@ impl State {
             pending: Vec::new(),
             opened: 0,
             exists: false,
+            is_damaged: false,
             busy: false,
             mode: DiskMode::Normal,
             fail_next: false,
@@ -140,6 +143,11 @@ impl Disk {
         *state = State { opened, mode, free, ..State::new() };
     }
 
+    /// Damages the log of a stopped member.
+    pub(crate) fn damage(&self) {
+        self.state().is_damaged = true;
+    }
+
     /// A copy of what a power failure would leave.
     pub(crate) fn copy(&self) -> Image {
         self.state().durable.clone()
@@ -150,6 +158,7 @@ impl Disk {
         let mut state = self.state();
         state.votes = image.values.get("vote").cloned().into_iter().collect();
         state.votes_answered = state.votes.len();
+        state.is_damaged = false;
         state.live = image.clone();
         state.durable = image;
     }
@@ -263,8 +272,18 @@ impl fmt::Debug for SimStorage {
 
 type Opened<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
+impl SimStorage {
+    fn check(&self) -> io::Result<()> {
+        match self.0.state().is_damaged {
+            true => Err(io::Error::new(io::ErrorKind::InvalidData, "simulated damage")),
+            false => Ok(()),
+        }
+    }
+}
+
 impl Storage for SimStorage {
     fn open(&self, _: &Path) -> Opened<Box<dyn Records>> {
+        self.check()?;
         let mut state = self.0.state();
         state.opened += 1;
         state.exists = true;
@@ -274,6 +293,7 @@ impl Storage for SimStorage {
     }
 
     fn peek(&self, _: &Path) -> Opened<Option<Box<dyn Records>>> {
+        self.check()?;
         let state = self.0.state();
         let (exists, opened) = (state.exists, state.opened);
         drop(state);
@@ -283,6 +303,17 @@ impl Storage for SimStorage {
 
     fn exists(&self, _: &Path) -> bool {
         self.0.state().exists
+    }
+
+    fn set_aside(&self, _: &Path, _: &Path) -> io::Result<()> {
+        if let Some(world) = self.0.world.upgrade() {
+            match self.check() {
+                Ok(()) => world.trace.violation(format!("m{} gave up a sound log", self.0.member)),
+                Err(_) => world.trace.sometimes("a damaged log was replaced"),
+            }
+        }
+        self.0.wipe();
+        Ok(())
     }
 
     fn free_space(&self, _: &Path) -> io::Result<u64> {

@@ -6,6 +6,7 @@ pub(crate) const EXPECTED: &[&str] = &[
     "a client lost its link to one member",
     "a client was cut off",
     "a crash lost writes that were not synced",
+    "a damaged log was replaced",
     "a disk was restored from an older copy",
     "a full disk",
     "a lock was granted",

@@ -15,7 +15,7 @@ use crate::member::name;
 use crate::restore::{Restorer, Task};
 use crate::rollback::Backups;
 use crate::run::folder;
-use crate::world::World;
+use crate::world::{Loss, World};
 
 pub(crate) struct Nemesis {
     world: Arc<World>,
@@ -80,8 +80,13 @@ impl Nemesis {
         for member in self.world.take_failed() {
             self.kill(sim, member, now + self.rng.millis(100..2000));
         }
-        for member in self.world.take_wiped() {
-            self.wipe(sim, member, now + self.rng.millis(100..4000));
+        for (member, loss) in self.world.take_losses() {
+            self.kill(sim, member, now + self.rng.millis(100..4000));
+            self.note(&format!("m{member} loses data: {loss:?}"));
+            match loss {
+                Loss::Folder => self.wipe(member),
+                Loss::PartOfLog => self.world.disks[member].damage(),
+            }
         }
         let voted = self.world.take_voted();
         if self.world.faults_are_over() || !self.world.is_formed() {
@@ -274,10 +279,8 @@ impl Nemesis {
         self.repairs.push((until, Repair::Start(member)));
     }
 
-    /// Kills a member and deletes its data.
-    fn wipe(&mut self, sim: &mut Sim<'_>, member: usize, until: Duration) {
-        self.kill(sim, member, until);
-        self.note(&format!("m{member} has lost its data"));
+    /// Deletes the data of a stopped member.
+    fn wipe(&self, member: usize) {
         self.world.disks[member].wipe();
         let folder = folder().join(name(member));
         if let Err(error) = std::fs::remove_dir_all(&folder)

@@ -7,7 +7,7 @@ use torus_metadata::{AdminClient, AdminError, GroupMember, GroupStatus};
 
 use crate::member::{address, addresses, name};
 use crate::network::dial;
-use crate::world::World;
+use crate::world::{Loss, World};
 
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -20,6 +20,8 @@ enum Way {
     Lost,
     /// It is lost, and comes back at its address. Nobody removes it.
     Wiped,
+    /// As `Wiped`, but its log is only damaged, and it finds that out itself.
+    Damaged,
 }
 
 /// Replaces members until no more faults are injected. One at a time: Raft survives the loss of one
@@ -42,11 +44,13 @@ pub(crate) async fn run(world: Arc<World>) {
         let Some(old) = status.members.iter().find(|it| it.address == address(member)) else {
             continue;
         };
-        let way = *rng.pick(&[Way::Planned, Way::Lost, Way::Wiped]);
+        let way = *rng.pick(&[Way::Planned, Way::Lost, Way::Wiped, Way::Damaged]);
         world.trace.note_text(&format!("{} is replaced: {way:?}", name(member)));
         last = Some(old.node);
-        if let Way::Lost | Way::Wiped = way {
-            world.wipe(member);
+        match way {
+            Way::Planned => {}
+            Way::Lost | Way::Wiped => world.lose(member, Loss::Folder),
+            Way::Damaged => world.lose(member, Loss::PartOfLog),
         }
         if let Way::Planned | Way::Lost = way {
             // A removed member does not know that it is.
@@ -63,7 +67,7 @@ pub(crate) async fn run(world: Arc<World>) {
             check_votes(&world, &others).await;
         }
         if let Way::Planned = way {
-            world.wipe(member);
+            world.lose(member, Loss::Folder);
         }
         world.trace.sometimes("a member was replaced");
     }

@@ -27,8 +27,8 @@ pub(crate) struct World {
     members: Mutex<BTreeMap<usize, Weak<Member>>>,
     /// Failed members, whose process must be restarted.
     failed: Mutex<Vec<usize>>,
-    /// Members whose data is to be deleted.
-    wiped: Mutex<Vec<usize>>,
+    /// Members that are to lose data.
+    losses: Mutex<Vec<(usize, Loss)>>,
     /// Members that have saved a vote since the nemesis last checked.
     voted: Mutex<Vec<usize>>,
     /// The events of each revision, as first reported.
@@ -70,7 +70,7 @@ impl World {
             history: History::default(),
             members: Mutex::default(),
             failed: Mutex::default(),
-            wiped: Mutex::default(),
+            losses: Mutex::default(),
             voted: Mutex::default(),
             revisions: Mutex::default(),
             grants: Mutex::default(),
@@ -153,13 +153,13 @@ impl World {
         std::mem::take(&mut *lock(&self.failed))
     }
 
-    /// Stops a member, deletes its data, and starts it again later.
-    pub(crate) fn wipe(&self, member: usize) {
-        lock(&self.wiped).push(member);
+    /// Stops a member, takes data from it, and starts it again later.
+    pub(crate) fn lose(&self, member: usize, loss: Loss) {
+        lock(&self.losses).push((member, loss));
     }
 
-    pub(crate) fn take_wiped(&self) -> Vec<usize> {
-        std::mem::take(&mut *lock(&self.wiped))
+    pub(crate) fn take_losses(&self) -> Vec<(usize, Loss)> {
+        std::mem::take(&mut *lock(&self.losses))
     }
 
     pub(crate) fn vote_was_saved(&self, member: usize) {
@@ -236,4 +236,11 @@ impl World {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What a member loses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Loss {
+    Folder,
+    PartOfLog,
 }

@@ -1,0 +1,31 @@
+//! Tells the operators what has happened to this member while it was not running.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::core::Core;
+use crate::clock::now_ms;
+use crate::model::{Command, Incident};
+use crate::service::MetadataService;
+use crate::service::error::Error;
+
+const RETRY: Duration = Duration::from_secs(1);
+
+/// An incident of this member, which is also logged.
+pub(super) fn note(core: &Core, kind: &str, message: String) -> Incident {
+    tracing::warn!("{message}");
+    let subject = core.options.address.clone();
+    Incident { at_ms: now_ms(), kind: kind.to_owned(), subject, message }
+}
+
+/// Records the incident, as soon as the member can reach the leader.
+pub(super) async fn report(core: Arc<Core>, incident: Incident) {
+    let client = core.client();
+    loop {
+        match client.execute(Command::RecordIncident(incident.clone())).await {
+            // A cluster of an early level has no incidents.
+            Ok(_) | Err(Error::Refused(_)) => return,
+            Err(_) => tokio::time::sleep(RETRY).await,
+        }
+    }
+}
