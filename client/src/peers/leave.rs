@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use torus_blockstore::PeerId;
-use torus_metadata::{Command, Peer, Refusal, Ring};
+use torus_blockstore::{DiskClass, PeerId};
+use torus_distributor::Status;
+use torus_metadata::{Command, GroupMember, NodeId, Peer, Refusal, Ring, Site};
 use uuid::Uuid;
 
 use super::add;
@@ -21,7 +22,7 @@ use crate::metadata::{Daemon, Metadata};
 use crate::observer::Observer;
 use crate::peer_name::PeerName;
 use crate::peers::last_copies::{self, only_on};
-use crate::peers::probe::statuses;
+use crate::peers::probe::{Statuses, statuses};
 use crate::peers::rings::{change, too_small};
 use crate::peers::space::shortage_warning;
 use crate::{Code, Failure};
@@ -124,6 +125,59 @@ pub async fn replace(
     Departure::of_replacement(cluster, old, new, force).await?.complete(cluster, observer).await
 }
 
+/// A peer that is yet to be started, on the host of the peer that it replaces.
+#[derive(Clone, Debug)]
+pub struct Successor {
+    pub address: Address,
+    /// Bytes for blocks.
+    pub size: u64,
+    /// `None`: that of the old peer.
+    pub class: Option<DiskClass>,
+}
+
+/// Fails if [`remove`] would be refused now. It changes nothing.
+pub async fn check_removal(
+    cluster: &Cluster,
+    names: &[PeerName],
+    force: Force,
+) -> Result<(), Failure> {
+    let metadata = Metadata::read(cluster).await?;
+    let leaving = metadata.find_to_change(names)?;
+    check_departure(cluster, &metadata, &leaving, &[], &statuses(&metadata).await, force).await
+}
+
+/// Fails if [`replace`] would be refused once the successor runs. It changes nothing.
+pub async fn check_replacement(
+    cluster: &Cluster,
+    old: &PeerName,
+    new: &Successor,
+    force: Force,
+) -> Result<(), Failure> {
+    let mut metadata = Metadata::read(cluster).await?;
+    let leaving = metadata.find_to_change(std::slice::from_ref(old))?;
+    let mut statuses = statuses(&metadata).await;
+    let registered = metadata.peers.iter().find(|peer| ids(&leaving).contains(&peer.id));
+    let old = registered.cloned().ok_or_else(|| refused(&Refusal::NoSuchPeer))?;
+    let size_blocks = new.size / u64::from(metadata.global.block_size);
+    let peer = Peer {
+        id: PeerId::random(),
+        address: new.address.to_string(),
+        size_blocks,
+        node: None,
+        site: old.site.map(|site| Site { class: new.class.clone().or(site.class), ..site }),
+        went_back: None,
+        store: None,
+        ..old
+    };
+    statuses.insert(peer.id, Ok(Status { capacity_blocks: size_blocks, ..Status::default() }));
+    metadata.peers.push(peer.clone());
+    // Its daemon also joins the Raft group, under an ID that no other member has.
+    let (node, address) = (NodeId(u64::MAX), peer.address.clone());
+    let member = metadata.group.members.first().cloned();
+    metadata.group.members.extend(member.map(|member| GroupMember { node, address, ..member }));
+    check_departure(cluster, &metadata, &leaving, &[peer], &statuses, force).await
+}
+
 /// Peers that have left the ring, and are yet to leave the cluster. All decisions were made then, so a later attempt to
 /// complete it gives up nothing more. Jobs of the API keep its JSON.
 #[derive(Debug, Serialize, Deserialize)]
@@ -180,27 +234,11 @@ impl Departure {
         joining: &[Peer],
         force: Force,
     ) -> Result<Self, Failure> {
-        let staying = staying(metadata, leaving);
-        let is_last =
-            !metadata.ring.members.is_empty() && remaining(metadata, leaving, joining) == 0;
-        if staying.is_empty() || is_last {
-            return Err(Failure::new(Code::Unsafe, "no peer would be left to store blocks")
-                .with_hint("add another one first"));
-        }
         let statuses = statuses(metadata).await;
+        check_departure(cluster, metadata, leaving, joining, &statuses, force).await?;
+        let (up, down) = up_and_down(leaving, &statuses);
         // From here on, the peers that leave are not asked any more.
-        let others = cluster.at(&staying);
-        let asked = ids(leaving).into_iter().filter(|id| statuses.contains_key(id));
-        let (up, down): (Vec<_>, Vec<_>) = asked.partition(|id| statuses[id].is_ok());
-        match force {
-            Force::No => check(metadata, leaving, joining, &statuses)?,
-            Force::LoseCopies if !down.is_empty() => check_copies(&others, metadata, &down).await?,
-            Force::LoseCopies | Force::LoseData => {}
-        }
-        // Even with force, a running peer is emptied first. It never would be of a copy that has no other place.
-        if let Some(after) = change(&metadata.ring, joining, &ids(leaving)) {
-            super::moving::check_homes(metadata, &after, &statuses)?;
-        }
+        let others = cluster.at(&staying(metadata, leaving));
         others.change_ring(|ring| change(ring, joining, &ids(leaving))).await?;
         Ok(Self {
             peers: leaving.iter().map(Daemon::handle).collect(),
@@ -264,6 +302,41 @@ impl Departure {
             shortage: shortage_warning(&others, self.former_ring.as_ref().unwrap_or(ring)).await?,
         })
     }
+}
+
+/// Refuses a change of the ring that would lose more than `force` allows.
+async fn check_departure(
+    cluster: &Cluster,
+    metadata: &Metadata,
+    leaving: &[Daemon],
+    joining: &[Peer],
+    statuses: &Statuses,
+    force: Force,
+) -> Result<(), Failure> {
+    let staying = staying(metadata, leaving);
+    let is_last = !metadata.ring.members.is_empty() && remaining(metadata, leaving, joining) == 0;
+    if staying.is_empty() || is_last {
+        return Err(Failure::new(Code::Unsafe, "no peer would be left to store blocks")
+            .with_hint("add another one first"));
+    }
+    let (_, down) = up_and_down(leaving, statuses);
+    match force {
+        Force::No => check(metadata, leaving, joining, statuses)?,
+        Force::LoseCopies if !down.is_empty() => {
+            check_copies(&cluster.at(&staying), metadata, &down).await?;
+        }
+        Force::LoseCopies | Force::LoseData => {}
+    }
+    // Even with force, a running peer is emptied first. It never would be of a copy that has no other place.
+    match change(&metadata.ring, joining, &ids(leaving)) {
+        Some(after) => super::moving::check_homes(metadata, &after, statuses),
+        None => Ok(()),
+    }
+}
+
+fn up_and_down(leaving: &[Daemon], statuses: &Statuses) -> (Vec<PeerId>, Vec<PeerId>) {
+    let asked = ids(leaving).into_iter().filter(|id| statuses.contains_key(id));
+    asked.partition(|id| statuses[id].is_ok())
 }
 
 /// The addresses of the other members.
