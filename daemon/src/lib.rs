@@ -35,3 +35,4 @@ mod tickets;
 
 pub use options::{HttpOptions, Options};
 pub use run::run;
+pub use size::new_store_size;

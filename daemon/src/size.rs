@@ -50,10 +50,7 @@ pub(crate) fn checked(identity: &PeerIdentity, size: StoreSize) -> Result<u64, F
     // An earlier start may have been killed.
     Mfile::release(identity)?;
     let (total, free) = space(dir)?;
-    let wanted = match size {
-        StoreSize::Bytes(bytes) => bytes,
-        StoreSize::Percent(percent) => total / 100 * u64::from(percent),
-    };
+    let wanted = in_bytes(size, total);
     let present = match Mfile::size_of(identity) {
         // The member goes on without its store. Opening it will say what is wrong.
         Err(error) if error.is_of_disk() => return Ok(wanted),
@@ -66,11 +63,33 @@ pub(crate) fn checked(identity: &PeerIdentity, size: StoreSize) -> Result<u64, F
         check_least(wanted)?;
     }
     let is_share = matches!(size, StoreSize::Percent(_));
-    fitting(wanted, is_share, present, free).ok_or_else(|| {
-        let missing = needed(wanted, present.unwrap_or(0));
-        let [size, missing, free] = [wanted, missing, free].map(Bytes);
-        SizeError::NoRoom { size, missing, free, dir: dir.to_owned() }.into()
-    })
+    let fitting = fitting(wanted, is_share, present, free);
+    fitting.ok_or_else(|| no_room(wanted, present.unwrap_or(0), free, dir))
+}
+
+/// The bytes that a daemon would give a new store, in a file system of `total` bytes of which `free` are free. Fails
+/// as the daemon would. `place` names the file system in the message.
+pub fn new_store_size(
+    size: StoreSize,
+    total: u64,
+    free: u64,
+    place: &Path,
+) -> Result<u64, Failure> {
+    let wanted = in_bytes(size, total);
+    check_least(wanted)?;
+    fitting(wanted, false, None, free).ok_or_else(|| no_room(wanted, 0, free, place))
+}
+
+fn in_bytes(size: StoreSize, total: u64) -> u64 {
+    match size {
+        StoreSize::Bytes(bytes) => bytes,
+        StoreSize::Percent(percent) => total / 100 * u64::from(percent),
+    }
+}
+
+fn no_room(wanted: u64, present: u64, free: u64, dir: &Path) -> Failure {
+    let [size, missing, free] = [wanted, needed(wanted, present), free].map(Bytes);
+    SizeError::NoRoom { size, missing, free, dir: dir.to_owned() }.into()
 }
 
 /// The free space that a store of `present` bytes needs to get this size.
