@@ -54,12 +54,21 @@ pub fn parse(mountinfo: &[u8]) -> Vec<Mount> {
 
 /// The mount points in the content of `/etc/fstab`.
 pub fn listed_points(fstab: &[u8]) -> impl Iterator<Item = PathBuf> {
+    table_lines(fstab)
+        .filter_map(|line| line.into_iter().nth(1))
+        .filter(|point| point.is_absolute())
+}
+
+/// The fields of each line of a table like `/etc/fstab`, without the comments. A line may lack fields.
+pub fn table_lines(table: &[u8]) -> impl Iterator<Item = Vec<PathBuf>> {
     let lines =
-        fstab.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().starts_with(b"#"));
-    let points = lines.filter_map(|line| {
-        line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty()).nth(1)
-    });
-    points.map(unescape).filter(|point| point.is_absolute())
+        table.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().starts_with(b"#"));
+    lines.map(|line| {
+        line.split(u8::is_ascii_whitespace)
+            .filter(|field| !field.is_empty())
+            .map(unescape)
+            .collect()
+    })
 }
 
 /// Both files write blanks and backslashes as three octal digits after a backslash.
