@@ -7,14 +7,16 @@ mod add;
 mod config;
 mod devices;
 mod directory;
-mod format;
 mod fstab;
 mod host;
 mod leave;
 mod list;
+mod plan;
 mod ports;
 mod records;
 mod service;
+mod survey;
+mod tenant;
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -24,8 +26,8 @@ use torus_client::cluster::Cluster;
 use torus_client::{Code, Failure};
 
 use self::access::Session;
-use self::format::Target;
 use self::host::Host;
+use self::plan::{Plan, Target};
 use crate::ctl::arguments::DiskCommand;
 use crate::report::Report;
 
@@ -40,7 +42,7 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
             let _lock = lock()?;
             let target = Target::of(dir, new)?;
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
-            target.use_for(new, async |dir| add::run(&host, &session, dir, new).await).await
+            Plan::check(&host, &session, target, new, None).await?.carry_out().await
         }
         DiskCommand::Replace { old, dir, new, loss } => {
             let _lock = lock()?;
@@ -48,7 +50,7 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
             let old = host.find(old)?;
             let target = target.unwrap_or_else(|| Target::Directory(old.dir.clone()));
-            leave::replace(&host, &session, old, &target, new, *loss).await
+            Plan::check(&host, &session, target, new, Some((old, *loss))).await?.carry_out().await
         }
         DiskCommand::Remove { disk, loss } => {
             let _lock = lock()?;

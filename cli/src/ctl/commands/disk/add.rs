@@ -1,9 +1,9 @@
-//! `torusctl disk add`: sets up the daemon of a new disk.
+//! The daemon of a new disk.
 //!
-//! The directory is checked first; `format` has made one of a device. Then it is prepared, the service is configured and started,
-//! and its peer is added. From the configuration file, a repeated command knows that it only has to finish.
+//! Its directory is prepared, the service is configured and started, and its peer is added. From the configuration file, a
+//! repeated command knows that it only has to finish.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use torus_blockstore::DiskClass;
@@ -23,9 +23,9 @@ use super::host::{Disk, Host, is_member};
 use super::ports::{self, Ports};
 use super::records::DiskChange;
 use super::service::Service;
+use super::tenant::{Identity, Roster};
 use super::{cannot, devices, list};
 use crate::ctl::arguments::NewDisk;
-use crate::report::Report;
 
 const DEFAULT_SIZE: StoreSize = StoreSize::Percent(80);
 /// Time for a new daemon to get the metadata and to create its store.
@@ -39,31 +39,28 @@ enum Step {
     Finish,
 }
 
+/// A data directory, as it is or as it will be once its disk is mounted.
+pub(super) struct DataDir {
+    pub(super) path: PathBuf,
+    pub(super) content: Content,
+    /// Of the peer whose data it has.
+    pub(super) identity: Option<Identity>,
+    /// `None`: it gets a file system of its own, which is not mounted yet.
+    pub(super) mount: Option<Mount>,
+}
+
 /// The daemon of a new disk.
 pub(super) struct NewDaemon<'a> {
     host: &'a Host,
     session: &'a Session,
-    dir: &'a Path,
+    pub(super) dir: PathBuf,
     step: Step,
     pub(super) service: Service,
     pub(super) address: Address,
     ports: Ports,
-    size: StoreSize,
+    pub(super) size: StoreSize,
     class: Option<DiskClass>,
-    mount: Mount,
     keys: Option<String>,
-}
-
-pub(super) async fn run(
-    host: &Host,
-    session: &Session,
-    dir: &Path,
-    new: &NewDisk,
-) -> Result<Report, Failure> {
-    let plan = NewDaemon::new(host, session, dir, new, None).await?;
-    plan.start().await?;
-    plan.add_peer().await?;
-    Ok(plan.report().await?.into())
 }
 
 impl<'a> NewDaemon<'a> {
@@ -71,22 +68,32 @@ impl<'a> NewDaemon<'a> {
     pub(super) async fn new(
         host: &'a Host,
         session: &'a Session,
-        dir: &'a Path,
+        data_dir: &DataDir,
         new: &NewDisk,
         failed: Option<&Disk>,
     ) -> Result<Self, Failure> {
+        let DataDir { path: dir, content, identity, mount } = data_dir;
         let is_other = |disk: &&Disk| failed.is_none_or(|failed| failed.service != disk.service);
         let (same, others): (Vec<&Disk>, Vec<&Disk>) =
-            host.disks.iter().filter(is_other).partition(|disk| disk.dir == dir);
+            host.disks.iter().filter(is_other).partition(|disk| disk.dir == *dir);
         let existing = same.first().copied();
         let peer = existing.and_then(|disk| disk.peer.as_ref());
         let has_peer = peer.is_some_and(|peer| is_member(&session.metadata, peer));
         let refuse = |reason| Failure::failed(format!("{} {reason}", dir.display()));
-        let step = step(has_peer, &directory::content(dir)?).map_err(refuse)?;
-        let mount = Mount::of(if dir.exists() { dir } else { dir.parent().unwrap_or(dir) })?;
+        if let Some(identity) = identity.filter(|_| !has_peer) {
+            let tenant = Roster::of(host, Some(&session.metadata)).tenant(identity, Some(dir));
+            if !tenant.has_left() {
+                let why = format!("{} has {tenant}", dir.display());
+                let hint = tenant.advice("empty the directory");
+                return Err(Failure::new(Code::Unsafe, why).with_hint(hint));
+            }
+        }
+        let step = step(has_peer, content).map_err(refuse)?;
+        let keys = session.keys().await?;
         if step == Step::Create {
             let root = Mount::of(Path::new("/"))?;
-            check_place(dir, &mount, &root, &others, new.shared).map_err(refuse)?;
+            check_place(dir, mount.as_ref(), &root, &others, new.shared).map_err(refuse)?;
+            directory::check(dir, keys.as_deref())?;
         }
         if let Some(disk) = existing {
             check_existing(disk, &step, new, failed).map_err(refuse)?;
@@ -99,20 +106,13 @@ impl<'a> NewDaemon<'a> {
             Some(address) => address,
             None => host.address_at(ports.peer)?,
         };
-        let (size, keys) = (new.size.unwrap_or(DEFAULT_SIZE), session.keys().await?);
-        Ok(Self {
-            host,
-            session,
-            dir,
-            step,
-            service,
-            address,
-            ports,
-            size,
-            class: new.class.clone(),
-            mount,
-            keys,
-        })
+        let (dir, size, class) = (dir.clone(), new.size.unwrap_or(DEFAULT_SIZE), new.class.clone());
+        Ok(Self { host, session, dir, step, service, address, ports, size, class, keys })
+    }
+
+    /// Whether its store is yet to be created.
+    pub(super) fn is_new(&self) -> bool {
+        self.step == Step::Create
     }
 
     /// Starts the daemon, and waits until it is a peer with an open store.
@@ -122,9 +122,9 @@ impl<'a> NewDaemon<'a> {
         }
         if let Err(failure) = self.service.start() {
             // A daemon that has not joined leaves nothing behind.
-            if self.step == Step::Create && directory::content(self.dir)? == Content::Unused {
+            if self.step == Step::Create && directory::content(&self.dir)? == Content::Unused {
                 self.service.remove()?;
-                directory::forget_secrets(self.dir).map_err(cannot("clean", self.dir))?;
+                directory::forget_secrets(&self.dir).map_err(cannot("clean", &self.dir))?;
             }
             return Err(failure);
         }
@@ -147,7 +147,7 @@ impl<'a> NewDaemon<'a> {
     }
 
     fn create(&self) -> Result<(), Failure> {
-        let Self { dir, size, ports, ref address, .. } = *self;
+        let Self { ref dir, size, ports, ref address, .. } = *self;
         let mut join = self.session.cluster.addresses.clone();
         join.retain(|member| member != address);
         let settings =
@@ -159,8 +159,9 @@ impl<'a> NewDaemon<'a> {
         // The service of a failed disk keeps restarting, and may have found the new one.
         self.service.stop()?;
         directory::prepare(dir, self.keys.as_deref())?;
-        let drives = devices::drives_of(&self.host.devices, &self.mount.number);
-        self.service.configure(&config, &self.mount.point, &drives)
+        let mount = Mount::of(dir)?;
+        let drives = devices::drives_of(&self.host.devices, &mount.number);
+        self.service.configure(&config, &mount.point, &drives)
     }
 
     pub(super) async fn add_peer(&self) -> Result<(), Failure> {
@@ -171,10 +172,11 @@ impl<'a> NewDaemon<'a> {
 
     /// Describes the new disk, and what is left to do for the administrator.
     pub(super) async fn report(&self) -> Result<DiskChange, Failure> {
-        let Self { service, address, ports, mount, .. } = self;
+        let Self { service, address, ports, .. } = self;
+        let mount = Mount::of(&self.dir)?;
         let mut host = Host::read().await?;
         host.find_peers(&Metadata::without_volumes(&self.session.cluster).await?)?;
-        let disk = host.find(self.dir)?;
+        let disk = host.find(&self.dir)?;
         let peer = disk.peer.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
         let mut text =
             format!("{} stores blocks as peer {peer}, run by {service}.\n", self.dir.display());
@@ -221,7 +223,7 @@ fn step(has_peer: bool, content: &Content) -> Result<Step, String> {
 /// Refuses a place that is probably a mistake.
 fn check_place(
     dir: &Path,
-    mount: &Mount,
+    mount: Option<&Mount>,
     root: &Mount,
     others: &[&Disk],
     is_shared: bool,
@@ -230,6 +232,7 @@ fn check_place(
     if let Some(disk) = others.iter().find(overlaps) {
         return Err(format!("overlaps the data directory {}; name another", disk.dir.display()));
     }
+    let Some(mount) = mount else { return Ok(()) };
     let is_neighbour = |disk: &&&Disk| {
         let is_same = disk.mount.as_ref().is_some_and(|other| other.number == mount.number);
         is_same && !disk.config.is_set("no-storage")
@@ -337,7 +340,8 @@ mod tests {
             peer: None,
             displaced: None,
         };
-        let found = check_place(Path::new(dir), &mount(device), &mount(1), &[&other], is_shared);
+        let found =
+            check_place(Path::new(dir), Some(&mount(device)), &mount(1), &[&other], is_shared);
         expected.assert_eq(&found.err().unwrap_or_else(|| "accepted".to_owned()));
     }
 

@@ -1,26 +1,21 @@
-//! The block devices of this host: what is on them, who uses them, and which drives they are on. Nothing here changes one.
+//! The block devices of this host, and the drives that they are on. Nothing here opens one.
 
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::fs;
 use std::iter::once;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::OFlag;
+use rustix::fs::{AtFlags, CWD, FileType, StatxFlags, statx};
 use serde::Deserialize;
 use torus_client::Failure;
-use torus_client::size::Bytes;
 
 use super::records::Drive;
-use super::{cannot, fstab, service};
+use super::service;
 
-/// A fifth of this holds the metadata and what the file system needs for itself.
-const SIZE_MIN: Bytes = Bytes(1 << 30);
-/// How much of a device without a signature must be zero for it to count as blank, in bytes.
-pub(super) const BLANK_START: u64 = 1 << 20;
 /// How the names of devices begin that belong to guests or to other storage, even while they look unused.
 const VIRTUAL: [&str; 5] = ["nbd", "rbd", "drbd", "zd", "zram"];
+/// How the names of devices begin that need the network. `etherd` is ATA over Ethernet.
+const REMOTE: [&str; 5] = ["nbd", "rbd", "drbd", "rnbd", "etherd"];
 
 /// A block device, as lsblk(8) describes it.
 #[derive(Clone, Debug, Deserialize)]
@@ -29,18 +24,26 @@ pub(super) struct Device {
     pub(super) path: PathBuf,
     /// Such as `disk`, `part` or `lvm`.
     #[serde(rename = "type")]
-    kind: String,
-    #[serde(rename = "maj:min")]
+    pub(super) kind: String,
+    /// Like `8:16`.
+    #[serde(rename = "maj:min", deserialize_with = "trimmed")]
     pub(super) number: String,
     pub(super) size: u64,
     #[serde(rename = "ro")]
-    is_read_only: bool,
-    mountpoint: Option<String>,
+    pub(super) is_read_only: bool,
+    #[serde(rename = "rota")]
+    pub(super) is_rotational: bool,
+    pub(super) mountpoint: Option<String>,
+    /// These two come from udev, whose links systemd also uses to find a partition.
+    pub(super) partuuid: Option<String>,
+    pub(super) partlabel: Option<String>,
+    #[serde(rename = "tran")]
+    transport: Option<String>,
     #[serde(flatten)]
     pub(super) drive: Drive,
     /// Its partitions, and the devices that are built on it.
     #[serde(default)]
-    children: Vec<Device>,
+    pub(super) children: Vec<Device>,
 }
 
 /// The whole disks of this host.
@@ -50,17 +53,30 @@ pub(super) fn all() -> Result<Vec<Device>, Failure> {
 
 /// The whole disks below the device with this number. A RAID or a logical volume may have several.
 pub(super) fn below<'a>(all: &'a [Device], number: &'a str) -> impl Iterator<Item = &'a Device> {
-    all.iter().filter(|disk| disk.tree().iter().any(|it| it.number.trim() == number.trim()))
+    all.iter().filter(|disk| disk.tree().iter().any(|it| it.number == number.trim()))
 }
 
 pub(super) fn drives_of(all: &[Device], number: &str) -> Vec<Drive> {
     below(all, number).map(|disk| disk.drive.clone()).collect()
 }
 
+/// The number of the block device at this path, if it is one. With `AT_STATX_DONT_SYNC`, a file on a server that hangs
+/// does not block the call (statx(2)).
+pub(super) fn number_at(path: &Path) -> Option<String> {
+    let file = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE).ok()?;
+    let is_device = FileType::from_raw_mode(file.stx_mode.into()) == FileType::BlockDevice;
+    is_device.then(|| format!("{}:{}", file.stx_rdev_major, file.stx_rdev_minor))
+}
+
 fn list(path: Option<&Path>) -> Result<Vec<Device>, Failure> {
-    let columns = "--output=NAME,TYPE,MAJ:MIN,SIZE,RO,MOUNTPOINT,MODEL,SERIAL";
+    let columns =
+        "--output=NAME,TYPE,MAJ:MIN,SIZE,RO,ROTA,MOUNTPOINT,PARTUUID,PARTLABEL,TRAN,MODEL,SERIAL";
     let options = ["--json", "--bytes", "--paths", columns].map(OsStr::new);
     parse(&service::run("lsblk", options.into_iter().chain(path.map(Path::as_os_str)))?)
+}
+
+fn trimmed<'de, D: serde::Deserializer<'de>>(text: D) -> Result<String, D::Error> {
+    Ok(String::deserialize(text)?.trim().to_owned())
 }
 
 fn parse(json: &str) -> Result<Vec<Device>, Failure> {
@@ -82,142 +98,67 @@ impl Device {
         once(self).chain(self.children.iter().flat_map(Self::tree)).collect()
     }
 
-    /// Why it cannot be formatted, whatever is on it.
-    pub(super) fn obstacle(&self) -> Result<Option<String>, Failure> {
-        if let Some(reason) = self.listed_obstacle() {
-            return Ok(Some(reason));
-        }
-        for Self { path, .. } in self.tree() {
-            if let Some(point) = fstab::point_of(path)? {
-                let (path, point) = (path.display(), point.display());
-                return Ok(Some(format!(
-                    "/etc/fstab has {path} as {point}; remove that line first, or the next boot may fail"
-                )));
-            }
-        }
-        // This also finds mounts in other namespaces, and pools of ZFS (open(2), `O_EXCL`).
-        match File::options().read(true).custom_flags(OFlag::O_EXCL.bits()).open(&self.path) {
-            Ok(_) => Ok(None),
-            Err(error) if error.kind() == ErrorKind::ResourceBusy => {
-                Ok(Some("the kernel or a program is using it".to_owned()))
-            }
-            Err(error) => Err(cannot("open", &self.path)(error)),
-        }
+    /// The device that has this one as a partition.
+    pub(super) fn whole<'a>(&self, all: &'a [Self]) -> Option<&'a Self> {
+        let has_it = |whole: &&Self| whole.children.iter().any(|part| part.number == self.number);
+        all.iter().flat_map(Self::tree).find(has_it).filter(|_| self.is_partition())
     }
 
-    fn listed_obstacle(&self) -> Option<String> {
-        if self.is_read_only {
-            return Some("it is read-only".to_owned());
-        }
-        if self.size < SIZE_MIN.0 {
-            return Some(format!("it has {}, and needs at least {SIZE_MIN}", Bytes(self.size)));
-        }
-        let mounted = self.tree().into_iter().find_map(|device| {
-            let (path, point) = (device.path.display(), device.mountpoint.as_ref()?);
-            Some(format!("{path} is in use as {point}"))
-        });
-        let holder = self.tree().into_iter().skip(1).find(|device| device.kind != "part");
-        mounted.or(holder.map(|it| format!("it belongs to {} ({})", it.path.display(), it.kind)))
+    pub(super) fn is_partition(&self) -> bool {
+        self.kind == "part"
     }
 
-    /// Its signatures and partitions, in words. They are read from the device: what udev remembers may be outdated.
-    pub(super) fn content(&self) -> Result<Vec<String>, Failure> {
-        let mut found = self.signatures()?;
-        for partition in &self.children {
-            let signatures = partition.signatures()?.into_iter().map(|it| format!(" with {it}"));
-            let (path, size) = (partition.path.display(), Bytes(partition.size));
-            found.push(format!("the partition {path} of {size}{}", String::from_iter(signatures)));
-        }
-        // Plain dm-crypt and some databases have no signature.
-        if found.is_empty() && !self.begins_blank().map_err(cannot("read", &self.path))? {
-            found.push("data of an unknown kind".to_owned());
-        }
-        Ok(found)
-    }
-
-    /// Whether it is a disk that `disk add` would take, perhaps with `--wipe`.
-    pub(super) fn is_unused(&self) -> Result<bool, Failure> {
-        Ok(!VIRTUAL.iter().any(|driver| self.is_of(driver)) && self.obstacle()?.is_none())
+    /// Whether it is never offered.
+    pub(super) fn is_virtual(&self) -> bool {
+        VIRTUAL.iter().any(|driver| self.is_of(driver))
     }
 
     /// Whether this driver of the kernel has named it.
     pub(super) fn is_of(&self, driver: &str) -> bool {
-        self.path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(driver))
+        self.path.strip_prefix("/dev").is_ok_and(|name| name.to_string_lossy().starts_with(driver))
     }
 
-    fn begins_blank(&self) -> io::Result<bool> {
-        let mut start = Vec::new();
-        File::open(&self.path)?.take(BLANK_START).read_to_end(&mut start)?;
-        Ok(start.iter().all(|byte| *byte == 0))
-    }
-
-    fn signatures(&self) -> Result<Vec<String>, Failure> {
-        let options = ["--noheadings", "--output=TYPE,LABEL"].map(OsStr::new);
-        let lines = service::run("wipefs", options.into_iter().chain([self.path.as_os_str()]))?;
-        let describe = |line: &str| match line.trim().split_once(' ') {
-            Some((kind, label)) => format!("a signature of {kind} named {:?}", label.trim()),
-            None => format!("a signature of {}", line.trim()),
-        };
-        let mut kinds: Vec<_> = lines.lines().map(describe).collect();
-        // Some formats repeat theirs.
-        kinds.dedup();
-        Ok(kinds)
+    /// Whether this whole disk is reached over the network.
+    pub(super) fn is_remote(&self) -> bool {
+        // lsblk says "nvme" for all NVMe disks, and nothing for other drivers (`get_transport` in util-linux's lsblk.c).
+        matches!(self.transport.as_deref(), Some("iscsi" | "fcoe"))
+            || REMOTE.iter().any(|driver| self.is_of(driver))
+            || self.is_of("nvme")
+                && is_on_fabric(&Path::new("/sys/dev/block").join(&self.number).join("device"))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::FileExt;
+/// The `device` of an NVMe disk in sysfs is its controller. With native multipathing it is a subsystem, which links to its
+/// controllers. Each has a `transport` (`nvme_sysfs_show_transport` in the kernel's drivers/nvme/host).
+fn is_on_fabric(device: &Path) -> bool {
+    let linked = fs::read_dir(device).into_iter().flatten().flatten().map(|entry| entry.path());
+    let controllers = once(device.to_owned()).chain(linked);
+    let mut transports = controllers.flat_map(|dir| fs::read_to_string(dir.join("transport")));
+    transports.any(|transport| matches!(transport.trim(), "tcp" | "rdma" | "fc"))
+}
 
-    use expect_test::expect;
-    use serde_json::{Value, json};
+#[cfg(test)]
+pub(super) mod tests {
+    use serde_json::json;
 
     use super::*;
 
-    /// Its serial number is its name, and so is its device number.
-    fn device(name: &str, kind: &str, mountpoint: Option<&str>, children: &[Value]) -> Value {
-        json!({
-            "name": format!("/dev/{name}"), "type": kind, "maj:min": name, "size": 1u64 << 40, "ro": false,
-            "mountpoint": mountpoint, "model": null, "serial": name, "children": children,
-        })
+    /// A device of 1 TiB. Its serial number is its name, and so is its device number.
+    pub(crate) fn device(name: &str, kind: &str, children: &[Device]) -> Device {
+        let json = json!({ "blockdevices": [{
+            "name": format!("/dev/{name}"), "type": kind, "maj:min": format!(" {name} "), "size": 1u64 << 40,
+            "ro": false, "rota": false, "model": null, "serial": name,
+        }]});
+        Device { children: children.to_vec(), ..parse(&json.to_string()).unwrap().remove(0) }
     }
 
-    fn host() -> Vec<Device> {
-        let raid = [device("md0", "raid1", None, &[])];
-        let mut small = device("sdf", "disk", None, &[]);
-        small["size"] = json!(1 << 20);
-        let disks = [
-            device("sda", "disk", None, &[device("sda1", "part", Some("[SWAP]"), &[])]),
-            device("sdb", "disk", None, &[device("sdb1", "part", None, &raid)]),
-            device("sdc", "disk", None, &raid),
-            device("sdd", "disk", None, &[device("sdd1", "part", None, &[])]),
-            device("sde", "disk", Some("/srv"), &[]),
-            small,
-        ];
-        parse(&json!({ "blockdevices": disks }).to_string()).unwrap()
-    }
-
-    #[test]
-    fn a_device_in_use_is_never_formatted() {
-        let line = |disk: &Device| disk.listed_obstacle().unwrap_or_else(|| "free".to_owned());
-        expect![[r#"
-            /dev/sda1 is in use as [SWAP]
-            it belongs to /dev/md0 (raid1)
-            it belongs to /dev/md0 (raid1)
-            free
-            /dev/sde is in use as /srv
-            it has 1.0 MiB, and needs at least 1.0 GiB"#]]
-        .assert_eq(&host().iter().map(line).collect::<Vec<_>>().join("\n"));
-    }
-
-    #[test]
-    fn data_without_a_signature_is_not_blank() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(SIZE_MIN.0).unwrap();
-        let device = Device { path: file.path().to_owned(), ..host().remove(4) };
-        assert_eq!(device.content().unwrap(), [""; 0]);
-        file.as_file().write_all_at(b"secret", 70_000).unwrap();
-        assert_eq!(device.content().unwrap(), ["data of an unknown kind"]);
+    fn host() -> [Device; 3] {
+        let raid = [device("md0", "raid1", &[])];
+        [
+            device("sdb", "disk", &[device("sdb1", "part", &raid)]),
+            device("sdc", "disk", &raid),
+            device("sdd", "disk", &[device("sdd1", "part", &[])]),
+        ]
     }
 
     #[test]
@@ -225,9 +166,39 @@ mod tests {
         let serials = |number| -> Vec<String> {
             drives_of(&host(), number).into_iter().filter_map(|drive| drive.serial).collect()
         };
-        assert_eq!(serials("sde"), ["sde"]);
+        assert_eq!(serials("sdd"), ["sdd"]);
         assert_eq!(serials("sdd1"), ["sdd"]);
         assert_eq!(serials("md0"), ["sdb", "sdc"]);
         assert!(serials("0:42").is_empty());
+    }
+
+    #[test]
+    fn only_a_partition_is_part_of_a_whole() {
+        let whole = |name, kind| device(name, kind, &[]).whole(&host()).map(|it| it.number.clone());
+        assert_eq!(whole("sdd1", "part").as_deref(), Some("sdd"));
+        assert_eq!(whole("md0", "raid1"), None);
+    }
+
+    #[test]
+    fn network_devices_are_known_by_their_transport_or_driver() {
+        let is_remote = |name, transport: Option<&str>| {
+            Device { transport: transport.map(str::to_owned), ..device(name, "disk", &[]) }
+                .is_remote()
+        };
+        assert!(is_remote("sdb", Some("iscsi")) && is_remote("sdb", Some("fcoe")));
+        assert!(is_remote("rbd0", None) && is_remote("etherd/e1.0", None));
+        assert!(!is_remote("sdb", Some("sata")) && !is_remote("vdb", None));
+    }
+
+    #[test]
+    fn an_nvme_disk_is_remote_if_one_of_its_controllers_is() {
+        let is_remote = |file: &str, transport: &str| {
+            let device = tempfile::tempdir().unwrap();
+            fs::create_dir(device.path().join("nvme7")).unwrap();
+            fs::write(device.path().join(file), transport).unwrap();
+            is_on_fabric(device.path())
+        };
+        assert!(is_remote("transport", "tcp\n") && is_remote("nvme7/transport", "rdma\n"));
+        assert!(!is_remote("transport", "pcie\n") && !is_remote("nvme7/transport", "pcie\n"));
     }
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{PermissionsExt, chown, lchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
@@ -16,7 +16,7 @@ use super::{cannot, service};
 
 /// The user of the services.
 const USER: &str = "torus";
-const KEY_FILE: &str = "authority.pem";
+pub(super) const KEY_FILE: &str = "authority.pem";
 /// What a new file system contains, and what a daemon leaves that was never in a cluster.
 const UNUSED: [&str; 6] = ["lost+found", "peer", "peer.new", "block.new", "join-token", KEY_FILE];
 /// A daemon that was in a cluster has one of these.
@@ -70,7 +70,7 @@ pub(super) fn content(dir: &Path) -> Result<Content, Failure> {
     }
 }
 
-fn classify(names: &[String]) -> Content {
+pub(super) fn classify(names: &[String]) -> Content {
     if names.iter().any(|name| OF_PEER.contains(&name.as_str()))
         && names.iter().any(|name| name == "peer" || name == KEY_FILE)
     {
@@ -80,6 +80,13 @@ fn classify(names: &[String]) -> Content {
     foreign.map_or(Content::Unused, |name| Content::Foreign(name.clone()))
 }
 
+/// The space that a daemon has reserved before it was killed. The next one releases it.
+pub(super) fn reserved_bytes(dir: &Path) -> u64 {
+    let files = fs::read_dir(dir.join("block.new")).into_iter().flatten().flatten();
+    // `st_blocks` counts units of 512 bytes (stat(3type)).
+    files.flat_map(|file| file.metadata()).map(|file| file.blocks() * 512).sum()
+}
+
 /// The keys of the cluster, if this user can read them. A daemon that waits for a cluster has keys of its own.
 pub(super) fn keys(dir: &Path) -> Option<String> {
     content(dir).ok().filter(|content| *content == Content::Peer)?;
@@ -87,8 +94,8 @@ pub(super) fn keys(dir: &Path) -> Option<String> {
     torus_dial::Authority::from_key_pem(&keys).is_ok().then_some(keys)
 }
 
-/// Gives the directory to the user of the services. With the keys in it, the daemon needs no token.
-pub(super) fn prepare(dir: &Path, keys: Option<&str>) -> Result<(), Failure> {
+/// Fails if [`prepare`] would, or if it would overwrite something of value.
+pub(super) fn check(dir: &Path, keys: Option<&str>) -> Result<(), Failure> {
     // Without a daemon's identity beside them, other keys may be somebody's only copy.
     let found = small_file::read_text(&dir.join(KEY_FILE)).ok();
     let is_same =
@@ -99,8 +106,17 @@ pub(super) fn prepare(dir: &Path, keys: Option<&str>) -> Result<(), Failure> {
             dir.join(KEY_FILE).display()
         )));
     }
+    user().map(drop)
+}
+
+fn user() -> Result<User, Failure> {
     let missing = || Failure::failed(format!("there is no user {USER}; the package creates it"));
-    let user = User::from_name(USER)?.ok_or_else(missing)?;
+    User::from_name(USER)?.ok_or_else(missing)
+}
+
+/// Gives the directory to the user of the services. With the keys in it, the daemon needs no token.
+pub(super) fn prepare(dir: &Path, keys: Option<&str>) -> Result<(), Failure> {
+    let user = user()?;
     let (uid, gid) = (Some(user.uid.as_raw()), Some(user.gid.as_raw()));
     let prepare = || {
         fs::create_dir_all(dir)?;

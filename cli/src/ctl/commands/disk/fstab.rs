@@ -3,15 +3,15 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::process::Output;
 
+use nix::unistd::{AccessFlags, access};
 use torus_client::Failure;
 use torus_host::mounts;
 use uuid::Uuid;
 
 use super::{cannot, service};
 
-const FSTAB: &str = "/etc/fstab";
+pub(super) const FSTAB: &str = "/etc/fstab";
 /// Only `torusctl disk` mounts file systems in this directory.
 const MOUNT_POINTS: &str = "/var/lib/torus-disks";
 
@@ -20,24 +20,41 @@ pub(super) fn is_own(point: &Path) -> bool {
     point.parent() == Some(Path::new(MOUNT_POINTS))
 }
 
-/// Where the table mounts a device, whether by its name, its label or its UUID.
-pub(super) fn point_of(device: &Path) -> Result<Option<PathBuf>, Failure> {
-    let options = ["--fstab", "--first-only", "--noheadings", "--output=TARGET", "--source"];
-    let arguments = options.map(Path::new).into_iter().chain([device]);
-    let Output { status, stdout, stderr } = service::output("findmnt", arguments)?;
-    // It exits with 1 both after an error and without a match (findmnt(8)).
-    if !status.success() && !stderr.is_empty() && Path::new(FSTAB).exists() {
-        let reason = String::from_utf8_lossy(&stderr);
-        return Err(Failure::failed(format!("cannot check {FSTAB}: {}", reason.trim())));
-    }
-    Ok(status.success().then(|| String::from_utf8_lossy(&stdout).trim_end().into()))
+/// The line of a new file system.
+pub(super) struct Line {
+    pub(super) uuid: Uuid,
+    pub(super) kind: &'static str,
+    /// Whether its device needs the network.
+    pub(super) is_remote: bool,
 }
 
-/// Lists a new file system, and returns its mount point.
-pub(super) fn add(uuid: Uuid, kind: &str) -> Result<PathBuf, Failure> {
-    let point = Path::new(MOUNT_POINTS).join(format!("{:08x}", uuid.as_fields().0));
-    edit(|table| with_line(table, uuid, &point, kind))?;
-    Ok(point)
+impl Line {
+    pub(super) fn point(&self) -> PathBuf {
+        Path::new(MOUNT_POINTS).join(format!("{:08x}", self.uuid.as_fields().0))
+    }
+
+    pub(super) fn add(&self) -> Result<(), Failure> {
+        edit(|table| self.added_to(table))
+    }
+
+    /// With `nofail`, the host boots without the disk. With `_netdev`, it is mounted after the network is up, and unmounted
+    /// before the network goes down (systemd.mount(5)).
+    fn added_to(&self, table: &[u8]) -> Vec<u8> {
+        let Self { uuid, kind, is_remote } = self;
+        let start = if table.last().is_none_or(|byte| *byte == b'\n') { "" } else { "\n" };
+        let options = if *is_remote { "nofail,noatime,_netdev" } else { "nofail,noatime" };
+        let line = format!("{start}UUID={uuid} {} {kind} {options} 0 2\n", self.point().display());
+        [table, line.as_bytes()].concat()
+    }
+}
+
+/// Fails if the table cannot be replaced, as on a host whose `/etc` is read-only.
+pub(super) fn check_writable() -> Result<(), Failure> {
+    let table = Path::new(FSTAB).canonicalize().unwrap_or_else(|_| FSTAB.into());
+    for path in table.ancestors().take(2).filter(|path| path.exists()) {
+        access(path, AccessFlags::W_OK).map_err(|error| cannot("write", path)(error.into()))?;
+    }
+    Ok(())
 }
 
 /// Does nothing if it is mounted already.
@@ -81,13 +98,6 @@ fn edit(change: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<(), Failure> {
     service::write(path, change(&table)).map_err(cannot("write", path))
 }
 
-/// With `nofail`, the host boots without the disk (systemd.mount(5)).
-fn with_line(table: &[u8], uuid: Uuid, point: &Path, kind: &str) -> Vec<u8> {
-    let start = if table.last().is_none_or(|byte| *byte == b'\n') { "" } else { "\n" };
-    let line = format!("{start}UUID={uuid} {} {kind} nofail,noatime 0 2\n", point.display());
-    [table, line.as_bytes()].concat()
-}
-
 fn without_line(table: &[u8], point: &Path) -> Vec<u8> {
     let lines = table.split_inclusive(|byte| *byte == b'\n');
     let others = lines.filter(|line| mounts::listed_points(line).all(|listed| listed != point));
@@ -103,11 +113,18 @@ mod tests {
         let point = Path::new("/var/lib/torus-disks/00000000");
         let table =
             b"# caf\xe9\r\n#UUID=2 /var/lib/torus-disks/00000000 ext4\nUUID=1\t/ ext4 defaults 0 1";
-        let added = with_line(table, Uuid::nil(), point, "ext4");
+        let new = Line { uuid: Uuid::nil(), kind: "ext4", is_remote: false };
+        let added = new.added_to(table);
         let line = "UUID=00000000-0000-0000-0000-000000000000 /var/lib/torus-disks/00000000 ext4 \
                     nofail,noatime 0 2\n";
         assert_eq!(added, [table, &b"\n"[..], line.as_bytes()].concat());
         assert_eq!(without_line(&added, point), [table, &b"\n"[..]].concat());
-        assert_eq!(with_line(b"", Uuid::nil(), point, "ext4"), line.as_bytes());
+        assert_eq!(new.added_to(b""), line.as_bytes());
+    }
+
+    #[test]
+    fn a_network_device_is_mounted_after_the_network_is_up() {
+        let line = Line { uuid: Uuid::nil(), kind: "xfs", is_remote: true }.added_to(b"");
+        assert!(line.ends_with(b" xfs nofail,noatime,_netdev 0 2\n"));
     }
 }

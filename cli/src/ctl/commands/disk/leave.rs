@@ -1,22 +1,21 @@
-//! `torusctl disk remove` and `replace`. A service is stopped only after its peer has left the cluster.
+//! `torusctl disk remove`, and the old disk of `replace`. A service is stopped only after its peer has left the cluster.
 
 use std::path::Path;
 
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
-use torus_client::peers::leave::{self, Force};
+use torus_client::peers::leave::{self, Force, Successor};
 use torus_client::peers::probe::statuses;
 use torus_client::{Code, Failure};
 use torus_metadata::NodeId;
 
 use super::access::Session;
 use super::add::NewDaemon;
-use super::format::Target;
 use super::host::{Disk, Host};
 use super::records::DiskChange;
 use super::service::Service;
 use super::{fstab, list};
-use crate::ctl::arguments::{Loss, NewDisk};
+use crate::ctl::arguments::Loss;
 use crate::ctl::progress::Progress;
 use crate::report::Report;
 
@@ -34,78 +33,82 @@ pub(super) async fn remove(
     Ok(report(disk, None, to_do, DiskChange::default()))
 }
 
-pub(super) async fn replace(
-    host: &Host,
-    session: &Session,
-    old: &Disk,
-    target: &Target,
-    new: &NewDisk,
+/// The disk that a new one replaces.
+#[derive(Clone, Copy)]
+pub(super) struct OldDisk<'a> {
+    host: &'a Host,
+    session: &'a Session,
+    pub(super) disk: &'a Disk,
+    /// Its peer, if that answers.
+    working: Option<&'a Daemon>,
     loss: Loss,
-) -> Result<Report, Failure> {
-    let is_up = is_up(session, old, loss).await?;
-    let replace = async |dir: &Path| match old.peer.as_ref().filter(|_| is_up) {
-        Some(peer) => replace_working(host, session, (old, peer), dir, new, loss).await,
-        None => replace_failed(host, session, old, dir, new, loss).await,
-    };
-    target.use_for(new, replace).await
 }
 
-async fn replace_working(
-    host: &Host,
-    session: &Session,
-    (old, peer): (&Disk, &Daemon),
-    dir: &Path,
-    new: &NewDisk,
-    loss: Loss,
-) -> Result<Report, Failure> {
-    if dir == old.dir {
-        return Err(Failure::new(
+impl<'a> OldDisk<'a> {
+    pub(super) async fn probe(
+        host: &'a Host,
+        session: &'a Session,
+        disk: &'a Disk,
+        loss: Loss,
+    ) -> Result<Self, Failure> {
+        let is_up = is_up(session, disk, loss).await?;
+        Ok(Self { host, session, disk, working: disk.peer.as_ref().filter(|_| is_up), loss })
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.working.is_none()
+    }
+
+    /// Fails if it works, and is itself the disk in `dir`.
+    pub(super) fn check_other(&self, dir: &Path) -> Result<(), Failure> {
+        let Some(peer) = self.working.filter(|_| dir == self.disk.dir) else { return Ok(()) };
+        Err(Failure::new(
             Code::WrongState,
             format!(
                 "peer {peer} in {} works: name the new disk; if this is the new disk, 'torusctl \
-             disk add' finishes an interrupted replacement",
+                 disk add' finishes an interrupted replacement",
                 dir.display()
             ),
-        ));
+        ))
     }
-    let plan = NewDaemon::new(host, session, dir, new, None).await?;
-    plan.start().await?;
-    let new = PeerName::Address(plan.address.clone());
-    leave::replace(&session.cluster, &name_of(peer)?, &new, loss.into(), &Progress::idle()).await?;
-    let mut to_do = check_forgotten(session, old, true).await?;
-    to_do.extend(unmount(old, true)?);
-    to_do.extend(remove_service(host, old)?);
-    Ok(report(old, Some(dir), to_do, plan.report().await?))
-}
 
-/// The old peer leaves first, so that the new one can have its address: firewalls, clients and monitoring need
-/// no change.
-async fn replace_failed(
-    host: &Host,
-    session: &Session,
-    old: &Disk,
-    dir: &Path,
-    new: &NewDisk,
-    loss: Loss,
-) -> Result<Report, Failure> {
-    let plan = NewDaemon::new(host, session, dir, new, Some(old)).await?;
-    remove_peer(session, old, loss).await?;
-    let mut to_do = check_forgotten(session, old, false).await?;
-    if dir != old.dir {
-        to_do.extend(unmount(old, false)?);
+    /// Fails if the cluster would not let its peer go. `successor` is `None` if the new daemon exists already.
+    pub(super) async fn check(&self, successor: Option<&Successor>) -> Result<(), Failure> {
+        let Some(peer) = &self.disk.peer else { return Ok(()) };
+        let (cluster, name, force) = (&self.session.cluster, name_of(peer)?, self.loss.into());
+        match successor {
+            _ if self.has_failed() => leave::check_removal(cluster, &[name], force).await,
+            Some(new) => leave::check_replacement(cluster, &name, new, force).await,
+            None => Ok(()),
+        }
     }
-    // The new disk was added before, and has a service already.
-    if plan.service != old.service {
-        to_do.extend(remove_service(host, old)?);
+
+    /// Moves the blocks of a working disk to a daemon that runs, and removes the disk. Returns what is left to do.
+    pub(super) async fn hand_over(&self, new: &NewDaemon<'_>) -> Result<Vec<String>, Failure> {
+        let Self { host, session, disk, working, loss } = *self;
+        let old = working.ok_or_else(|| Failure::failed("the old disk has no working peer"))?;
+        let (old, new) = (name_of(old)?, PeerName::Address(new.address.clone()));
+        leave::replace(&session.cluster, &old, &new, loss.into(), &Progress::idle()).await?;
+        let mut to_do = check_forgotten(session, disk, true).await?;
+        to_do.extend(unmount(disk, true)?);
+        to_do.extend(remove_service(host, disk)?);
+        Ok(to_do)
     }
-    let finish = async {
-        plan.start().await?;
-        plan.add_peer().await
-    };
-    finish.await.map_err(|failure| {
-        failure.context("the old disk has left the cluster, so continue with 'torusctl disk add'")
-    })?;
-    Ok(report(old, Some(dir), to_do, plan.report().await?))
+
+    /// Removes a failed disk before its successor starts. Returns what is left to do.
+    pub(super) async fn give_up(&self, new: &NewDaemon<'_>) -> Result<Vec<String>, Failure> {
+        let Self { host, session, disk, loss, .. } = *self;
+        remove_peer(session, disk, loss).await?;
+        let mut to_do = check_forgotten(session, disk, false).await?;
+        if new.dir != disk.dir {
+            to_do.extend(unmount(disk, false)?);
+        }
+        // The new disk was added before, and has a service already.
+        if new.service != disk.service {
+            to_do.extend(remove_service(host, disk)?);
+        }
+        Ok(to_do)
+    }
 }
 
 /// Whether the peer of the disk answers. Fails if it does not, unless the user has said that it has failed.
@@ -191,7 +194,7 @@ fn remove_service(host: &Host, disk: &Disk) -> Result<Option<String>, Failure> {
 }
 
 /// Adds the removal of a disk to the report about the one in `successor`.
-fn report(
+pub(super) fn report(
     old: &Disk,
     successor: Option<&Path>,
     mut to_do: Vec<String>,

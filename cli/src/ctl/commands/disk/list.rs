@@ -1,20 +1,22 @@
-//! `torusctl disk list`: the disks and the unused devices of this host, also while the cluster does not answer.
+//! `torusctl disk list`: the disks and the other devices of this host, also while the cluster does not answer.
 
-use futures::future::join_all;
+mod inventory;
+
 use nix::unistd::geteuid;
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
+use torus_client::metadata::Metadata;
 use torus_client::size::Bytes;
 use torus_client::status::overview::Overview;
 use torus_client::status::peers::{Peers, share};
 use torus_client::{Code, Failure};
 
+use self::inventory::Inventory;
 use super::access;
-use super::devices::Device;
-use super::host::{DISK_TIMEOUT, Disk, Host};
-use super::records::{DiskList, DiskRecord, Drive, Listed, UnusedDevice};
+use super::host::{Disk, Host};
+use super::records::{DiskList, DiskRecord, Drive, Listed};
+use super::survey::Survey;
+use super::tenant::Roster;
 use crate::report::{Report, cell, table};
 
 const HEADING: [&str; 12] = [
@@ -37,7 +39,7 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
     let peers = read_peers(cluster, &mut host).await;
     let (mut rows, mut disks) = (Vec::new(), Vec::new());
     for disk in &host.disks {
-        let mut all = peers.iter().flat_map(|peers| &peers.peers);
+        let mut all = peers.iter().flat_map(|(peers, _)| &peers.peers);
         let row = all.find(|row| Some(&row.daemon) == disk.peer.as_ref());
         let state = peers
             .is_ok()
@@ -64,33 +66,21 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
         true => "This host has no disks. Add one with 'torusctl disk add DEVICE'.\n".to_owned(),
         false => table(&HEADING, rows),
     };
-    let unused_devices = if geteuid().is_root() { Some(unused(host.devices).await) } else { None };
-    if let Some(devices @ [_, ..]) = unused_devices.as_deref() {
-        let row = |UnusedDevice { device, size, drive, content }: &UnusedDevice| {
-            let [model, serial] = [&drive.model, &drive.serial].map(|it| cell(it.as_ref(), "?"));
-            let content = if content.is_empty() { "blank".to_owned() } else { content.join(", ") };
-            vec![device.clone(), Bytes(*size).to_string(), model, serial, content]
-        };
-        text += "\n";
-        text += &table(
-            &["UNUSED DEVICE", ">SIZE", "MODEL", "SERIAL", "CONTENT"],
-            devices.iter().map(row),
-        );
+    let mut list = DiskList { disks, unused_devices: None, other_devices: None };
+    let roster = Roster::of(&host, peers.as_ref().ok().map(|(_, metadata)| metadata));
+    let mut failure = peers.err();
+    if geteuid().is_root() {
+        match Survey::take(roster) {
+            Ok(survey) => {
+                let found = Inventory::take(&host, survey).await;
+                text += &found.tables();
+                (list.unused_devices, list.other_devices) =
+                    (Some(found.unused), Some(found.others));
+            }
+            Err(error) => failure = failure.or(Some(error.context("cannot list the devices"))),
+        }
     }
-    Ok(Report { failure: peers.err(), ..Report::new(text, DiskList { disks, unused_devices }) })
-}
-
-/// A device that hangs or cannot be read is of no use either, so it is left out.
-async fn unused(devices: Vec<Device>) -> Vec<UnusedDevice> {
-    let probe = async |device: Device| {
-        let probing = spawn_blocking(move || {
-            let content = device.is_unused().ok()?.then(|| device.content().ok())??;
-            let Device { path, size, drive, .. } = device;
-            Some(UnusedDevice { device: path.display().to_string(), size, drive, content })
-        });
-        timeout(DISK_TIMEOUT, probing).await.ok()?.ok()?
-    };
-    join_all(devices.into_iter().map(probe)).await.into_iter().flatten().collect()
+    Ok(Report { failure, ..Report::new(text, list) })
 }
 
 fn labels(drives: &[Drive], label: fn(&Drive) -> &Option<String>) -> String {
@@ -98,7 +88,7 @@ fn labels(drives: &[Drive], label: fn(&Drive) -> &Option<String>) -> String {
     cell(known.reduce(|all, next| format!("{all}, {next}")), "?")
 }
 
-async fn read_peers(cluster: &Cluster, host: &mut Host) -> Result<Peers, Failure> {
+async fn read_peers(cluster: &Cluster, host: &mut Host) -> Result<(Peers, Metadata), Failure> {
     let overview = Overview::read(&access::connect(cluster, host, None).await?).await?;
     let silent = || {
         Failure::new(Code::Unavailable, "the metadata does not answer")
@@ -106,7 +96,7 @@ async fn read_peers(cluster: &Cluster, host: &mut Host) -> Result<Peers, Failure
     };
     let store = overview.store.ok_or_else(silent)?;
     host.find_peers(&store.metadata)?;
-    Ok(store.peers)
+    Ok((store.peers, store.metadata))
 }
 
 pub(super) fn record(disk: &Disk) -> DiskRecord {

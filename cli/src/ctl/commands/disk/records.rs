@@ -28,6 +28,22 @@ pub(super) struct DiskList {
     pub(super) disks: Vec<Listed>,
     /// `None` unless the user is root: nobody else can read what is on a device.
     pub(super) unused_devices: Option<Vec<UnusedDevice>>,
+    /// Those that `disk add` refuses, also with `--wipe`. `None` like the unused ones.
+    pub(super) other_devices: Option<Vec<OtherDevice>>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct OtherDevice {
+    pub(super) device: String,
+    pub(super) size: u64,
+    #[serde(flatten)]
+    pub(super) drive: Drive,
+    pub(super) reason: String,
+    /// How to release it.
+    pub(super) hint: Option<String>,
+    /// The peer whose data it has, and the cluster of that peer.
+    pub(super) peer: Option<Uuid>,
+    pub(super) cluster: Option<Uuid>,
 }
 
 #[derive(Debug, Serialize)]
