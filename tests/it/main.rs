@@ -30,6 +30,7 @@ mod daemon_crash;
 mod damage;
 mod dev;
 mod disks;
+mod drives;
 mod encryption;
 mod everyday;
 mod failed_store;
