@@ -15,7 +15,13 @@ use crate::disks::ImageDisk;
 const BLOCKS: &str = "block/data-current.blk";
 const MINUTE: Duration = Duration::from_secs(60);
 /// The kinds of files that nothing needs, and that a running daemon does not write again.
-const UNNEEDED: [&str; 1] = ["join-token"];
+const UNNEEDED: [&str; 5] = [
+    "metadata/log/IDENTITY",
+    "metadata/log/LOCK",
+    "metadata/log/LOG",
+    "metadata/log/LOG.old.",
+    "metadata/log/OPTIONS-",
+];
 
 /// Three hosts, of which the first loses its files. It has some of the only copies of the volume `single`.
 struct Site {
@@ -27,7 +33,19 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        let cluster = start(&[1, 2, 3], 2);
+        let mut cluster = Cluster::bare("64MiB");
+        cluster.add_daemon_on(1, &["--class", "ssd"]);
+        cluster.torusctl("init --replication 2").success();
+        cluster.wait_for_peers(1);
+        // The quickest way to a snapshot of the metadata.
+        cluster.stop(0);
+        let recover = format!("recover --yes --data-dir {}", cluster.data_dir(0).display());
+        let recovered = cluster.ctl_json(&Vec::from_iter(recover.split(' ')));
+        fs::remove_dir_all(recovered["former_metadata"].as_str().unwrap()).unwrap();
+        cluster.restart_with(0, &["--class", "ssd"]);
+        [2, 3].into_iter().for_each(|host| _ = cluster.add_daemon_on(host, &["--class", "ssd"]));
+        cluster.wait_for_peers(3);
+        cluster.torusctl("peer add --all-peers").success();
         cluster.fill("db", 2, "d");
         cluster.torusctl("volume set db --cold-code 2+1 --cold-after 10s").success();
         let letters = cluster.folder().join("single");
@@ -37,26 +55,37 @@ impl Site {
         wait_for_coded(&cluster, 4);
         cluster.run_worker("scrub");
         cluster.run_worker("files");
+        cluster.run_worker("outages");
         Self { cluster, daemon: None, tried: BTreeSet::new() }
     }
 
-    fn kinds(&self) -> Vec<(String, PathBuf)> {
+    /// The files of the first daemon, each after its kind.
+    fn files(&self) -> Vec<(String, PathBuf)> {
         let dir = self.cluster.data_dir(0);
         let kind = |path: &Path| {
             path.strip_prefix(&dir).unwrap().to_string_lossy().replace(char::is_numeric, "")
         };
         let mut kinds: Vec<_> = files_in(&dir).into_iter().map(|it| (kind(&it), it)).collect();
-        kinds.retain(|(kind, _)| !kind.starts_with("metadata/") && !kind.ends_with(".new"));
-        kinds.sort_by_key(|(kind, path)| (kind == BLOCKS, path.clone()));
+        // Drafts, and the metadata that the daemon has set aside.
+        kinds.retain(|(kind, _)| !kind.ends_with(".new") && !kind.starts_with("metadata/damaged/"));
+        kinds.sort();
         kinds
     }
 
-    /// A file of a kind that was not tried yet. Some names have numbers that change. The blocks come last.
-    fn next_file(&mut self) -> Option<(String, PathBuf)> {
-        let (kind, path) = self.kinds().into_iter().find(|it| !self.tried.contains(&it.0))?;
-        println!("removing {}", path.display());
-        self.tried.insert(kind.clone());
-        Some((kind, path))
+    /// Removes a file of a kind that was not tried yet, as some names have numbers that change. Returns its kind and the
+    /// files that are left. `None` if only the blocks were not tried.
+    fn remove_next(&mut self) -> Option<(String, Vec<(String, PathBuf)>)> {
+        // RocksDB may be replacing the file.
+        wait_until("a file is removed", BOUND, || {
+            let mut files = self.files();
+            let is_next = |(kind, _): &(String, _)| kind != BLOCKS && !self.tried.contains(kind);
+            let Some(next) = files.iter().position(is_next) else { return Ok(None) };
+            let (kind, path) = files.remove(next);
+            fs::remove_file(&path)?;
+            println!("removed {}", path.display());
+            self.tried.insert(kind.clone());
+            Ok::<_, std::io::Error>(Some((kind, files)))
+        })
     }
 
     fn stop(&mut self) {
@@ -86,10 +115,8 @@ impl Site {
         Ok(())
     }
 
-    fn run_worker(&self) {
-        self.cluster
-            .ctl(&["peer", "workers", &self.cluster.address(0), "--run", "files"])
-            .success();
+    fn run_worker(&self, name: &str) {
+        self.cluster.ctl(&["peer", "workers", &self.cluster.address(0), "--run", name]).success();
     }
 
     fn assert_intact(&self) {
@@ -112,7 +139,9 @@ impl Site {
             replace(cluster, new, message);
         });
         cluster.assert_filled("db", 2, "d");
-        for kind in ["peer", "scrub", "block/piece-current.blk", "block/spare-pieces", BLOCKS] {
+        for kind in
+            ["scrub", "block/spare-pieces", "metadata/log/.log", "metadata/snapshot/-.snapshot"]
+        {
             assert!(self.tried.contains(kind), "{kind} is not in {:?}", self.tried);
         }
     }
@@ -133,13 +162,13 @@ fn replace(cluster: &Cluster, new: usize, message: &str) {
 #[test]
 fn each_file_can_be_deleted_under_a_running_daemon() {
     let mut site = Site::new();
-    while let Some((kind, path)) = site.next_file().filter(|(kind, _)| kind != BLOCKS) {
-        fs::remove_file(path).unwrap();
-        site.run_worker();
+    while let Some((kind, others)) = site.remove_next() {
+        site.run_worker("files");
+        site.run_worker("outages");
         wait_until(&format!("{kind} is back"), MINUTE, || {
-            let kinds = site.kinds();
-            let is_back = UNNEEDED.contains(&&*kind) || kinds.iter().any(|it| it.0 == kind);
-            is_back.then_some(()).ok_or(format!("{kinds:?}"))
+            let files = site.files();
+            let is_back = files.iter().any(|it| it.0 == kind && !others.contains(it));
+            (is_back || UNNEEDED.contains(&&*kind)).then_some(()).ok_or(format!("{files:?}"))
         });
         site.cluster.wait_for_health(0);
     }
@@ -150,7 +179,7 @@ fn each_file_can_be_deleted_under_a_running_daemon() {
     site.assert_intact();
     site.cluster.assert_filled("later", 4, "l");
     let log = site.daemon.as_ref().unwrap().log();
-    assert!(!log.contains("missing") && !log.contains("back in time"), "{log}");
+    assert!(["missing", "damaged", "back in time"].iter().all(|it| !log.contains(it)), "{log}");
 
     site.give_up_single();
     fs::remove_file(site.cluster.data_dir(0).join(BLOCKS)).unwrap();
@@ -161,11 +190,10 @@ fn each_file_can_be_deleted_under_a_running_daemon() {
 fn each_file_can_be_deleted_under_a_stopped_daemon() {
     let mut site = Site::new();
     site.stop();
-    while let Some((_, path)) = site.next_file().filter(|(kind, _)| kind != BLOCKS) {
-        fs::remove_file(path).unwrap();
+    while site.remove_next().is_some() {
         site.start();
         site.assert_intact();
-        site.run_worker();
+        site.run_worker("files");
         site.stop();
     }
     site.start();
@@ -259,6 +287,8 @@ fn the_only_blocks_are_copied_from_the_daemon_that_has_them_open() {
 #[test]
 fn a_daemon_that_only_votes_gets_its_identity_from_the_metadata() {
     let cluster = &mut start(&[1, 2], 2);
+    // Nothing needs the first token.
+    fs::remove_file(cluster.data_dir(0).join("join-token")).unwrap();
     let (dir, log) = (cluster.folder().join("voter"), cluster.folder().join("voter.log"));
     let mut command = Command::new(binary("torusd"));
     command.args(["--no-storage", "--peer-address", &format!("127.0.0.3:{}", free_port())]);
