@@ -120,6 +120,8 @@ fn the_disk_of_another_cluster_is_recognised_without_a_write() {
         let record = assert_kept(&host, &crashed, "of another Torus cluster");
         assert_eq!(record["peer"], peer);
         if dir == "." {
+            // ext4 would write its tables in the background.
+            host.sh("mount -o remount,ro /srv");
             assert_kept(&host, &drive, "in use as /srv, and has the data of peer");
             assert_untouched(&host, &crashed, "add /srv", "of another Torus cluster");
         }
