@@ -25,6 +25,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::ScrubPosition;
 use crate::disk::DiskFile;
 use crate::store::{LARGE_TRANSFER, check_append, check_crc, check_seal, checked_end, readable};
+use crate::superblock::StoreFormat;
 use crate::{BlockRef, BlockState, BlockStore, Error, Geometry, PeerIdentity, Seal, joined_crc};
 
 mod blocks;
@@ -115,11 +116,13 @@ impl Mfile {
     pub fn open(identity: Arc<PeerIdentity>, options: MfileOptions) -> Result<Self, Error> {
         let mut files = files::open(&identity, options)?;
         let pieces = PieceTable::open(&identity)?;
-        let mut log = files.has_log.then(|| replay_log(&identity, &files, &pieces)).transpose()?;
+        let has_log = files.format >= StoreFormat::IntentLog;
+        let mut log = has_log.then(|| replay_log(&identity, &files, &pieces)).transpose()?;
         if let Some(grown) = files::resize(&identity, &files, options)? {
             (files, log) = (grown, None);
         }
-        let Content { index, may_hide_blocks } = recover(&files, &pieces)?;
+        let Content { mut index, may_hide_blocks } = recover(&files, &pieces)?;
+        index.records_synced_lengths = files.format >= StoreFormat::SyncedLengths;
         // The next slot belongs to any volume, and its readers may ask another peer.
         files.data.disable_read_ahead();
         Ok(Self {
@@ -419,6 +422,16 @@ impl BlockStore for Mfile {
 
     fn start_intent_log(&self) -> Result<(), Error> {
         self.add_log()
+    }
+
+    fn record_synced_lengths(&self) -> Result<(), Error> {
+        self.add_synced_lengths()
+    }
+
+    fn synced_length(&self, block: BlockRef) -> Option<u32> {
+        let entry = self.lock().index.get(block)?;
+        // A lost entry of the intent log may have had a greater length.
+        entry.synced.filter(|_| entry.state == BlockState::Unsettled && !self.may_hide_blocks)
     }
 
     fn write_back(&self) -> Result<(), Error> {

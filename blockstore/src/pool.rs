@@ -229,6 +229,11 @@ pub trait BlockPool: Send + Sync + 'static {
     /// never had a copy, or has deleted it.
     fn fetch(&self, peer: PeerId, block: BlockRef) -> PoolFuture<Option<(BlockState, Bytes)>>;
 
+    /// The [synced length](crate::BlockStore::synced_length) of a peer's unsettled copy.
+    fn synced_length(&self, _peer: PeerId, _block: BlockRef) -> PoolFuture<Option<u32>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Makes `peer` durably reject all epochs of `volume` below `epoch`. Returns the highest epoch
     /// that the peer has seen. If it is higher than `epoch`, the caller itself is fenced.
     fn fence(&self, peer: PeerId, volume: VolumeId, epoch: Epoch) -> PoolFuture<Epoch>;

@@ -160,6 +160,20 @@ pub trait BlockStore: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Starts the intent log, and records [synced lengths](Self::synced_length) from now on. Versions before feature
+    /// level 11 cannot open the store any more.
+    fn record_synced_lengths(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// How many bytes of an unsettled block were synced. No crash can have torn these. `None` if it is not known.
+    ///
+    /// After a power cut, it may lack what the last completed sync has added, unless a
+    /// [write-back](Self::write_back) has followed.
+    fn synced_length(&self, _: BlockRef) -> Option<u32> {
+        None
+    }
+
     /// Like [`sync`](Self::sync), and also does the work that syncs have put off. Other syncs go on meanwhile. Call it every few
     /// seconds, or a sync has to do that work now and then.
     fn write_back(&self) -> Result<(), Error> {

@@ -9,7 +9,7 @@
 //! |      4 |    8 | capacity   | number of slots                    |
 //! |     12 |   16 | peer       | UUID, network order                |
 //!
-//! Version 2 has the same content, and says that the data file has an intent log.
+//! All versions have this content. The version is the [format](StoreFormat) of the other files.
 
 use std::path::Path;
 
@@ -18,32 +18,50 @@ use crate::small_file::SmallFile;
 use crate::{DataFile, Error, Geometry, PeerId};
 
 pub(crate) const SUPERBLOCK: &str = DataFile::Superblock.name();
-const FILE: SmallFile<(u32, u64, [u8; 16])> = SmallFile::new(b"TORUSBLK", 1);
-const WITH_LOG: SmallFile<(u32, u64, [u8; 16])> = SmallFile::new(b"TORUSBLK", 2);
+
+/// Each format adds to the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StoreFormat {
+    Tables = 1,
+    /// The data file has an intent log.
+    IntentLog = 2,
+    /// The entries of open blocks say how much of them was synced.
+    SyncedLengths = 3,
+}
+
+impl StoreFormat {
+    fn file(self) -> SmallFile<(u32, u64, [u8; 16])> {
+        SmallFile::new(b"TORUSBLK", self as u32)
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Superblock {
     pub(crate) geometry: Geometry,
     pub(crate) peer: PeerId,
-    pub(crate) has_log: bool,
+    pub(crate) format: StoreFormat,
 }
 
 impl Superblock {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let Geometry { block_size, capacity_blocks } = self.geometry;
-        let file = if self.has_log { WITH_LOG } else { FILE };
-        file.encode(&(block_size, capacity_blocks, self.peer.encode()))
+        self.format.file().encode(&(block_size, capacity_blocks, self.peer.encode()))
     }
 
     pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Self, Error> {
-        let ((block_size, capacity_blocks, peer), has_log) = match FILE.read(disk, path) {
-            Err(Error::Version { .. } | Error::Unusable { .. }) => {
-                (WITH_LOG.read(disk, path)?, true)
+        for format in [StoreFormat::Tables, StoreFormat::IntentLog] {
+            match Self::read_as(format, disk, path) {
+                Err(Error::Version { .. } | Error::Unusable { .. }) => {}
+                read => return read,
             }
-            read => (read?, false),
-        };
+        }
+        Self::read_as(StoreFormat::SyncedLengths, disk, path)
+    }
+
+    fn read_as(format: StoreFormat, disk: &dyn Disk, path: &Path) -> Result<Self, Error> {
+        let (block_size, capacity_blocks, peer) = format.file().read(disk, path)?;
         let geometry = Geometry { block_size, capacity_blocks };
-        Ok(Self { geometry, peer: PeerId::decode(peer), has_log })
+        Ok(Self { geometry, peer: PeerId::decode(peer), format })
     }
 }
 
@@ -65,7 +83,7 @@ mod tests {
     const EXAMPLE: Superblock = Superblock {
         geometry: Geometry { block_size: 0x8_0000, capacity_blocks: 0xa000 },
         peer: PeerId(uuid::Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10)),
-        has_log: false,
+        format: StoreFormat::Tables,
     };
 
     #[test]

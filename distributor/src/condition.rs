@@ -20,6 +20,7 @@ pub enum Attempt {
     /// Stores the fences, which were lost and have been learnt again.
     StoreFences,
     StartIntentLog,
+    RecordSyncedLengths,
     WriteBack,
 }
 

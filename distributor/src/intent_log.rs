@@ -1,4 +1,4 @@
-//! Starts the intent log of the store, and writes it back, so that no flush has to.
+//! Starts the intent log of the store and its synced lengths, and writes the log back, so that no flush has to.
 
 use std::time::Duration;
 
@@ -20,12 +20,14 @@ pub(crate) async fn tend_log(
     metadata: &dyn MetadataService,
     attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>>,
 ) {
+    // Until then, the daemon can go back to a version that does not know the format.
+    let wait_for = |level| {
+        let has_level =
+            move || async move { metadata.level().await.ok().filter(|it| *it >= level).ok_or(()) };
+        until_ok(LEVEL_PAUSES, has_level, drop)
+    };
     let start = async {
-        // Until then, the daemon can go back to a version that does not know the log.
-        let has_level = || async {
-            metadata.level().await.ok().filter(|it| *it >= FeatureLevel::INTENT_LOG).ok_or(())
-        };
-        until_ok(LEVEL_PAUSES, has_level, drop).await;
+        wait_for(FeatureLevel::INTENT_LOG).await;
         let mut was_full = false;
         // The keeper logs other errors.
         let warn = |refusal| {
@@ -40,6 +42,8 @@ pub(crate) async fn tend_log(
         if was_full {
             tracing::info!("the store has its intent log now");
         }
+        wait_for(FeatureLevel::SYNCED_LENGTHS).await;
+        until_ok(RETRY, || attempt(Attempt::RecordSyncedLengths), drop).await;
     };
     let write_back = async {
         loop {

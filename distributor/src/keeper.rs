@@ -201,6 +201,10 @@ impl Keeper {
                 let copy = content::fetch(&*self.store, block, || self.suspect_once(block))?;
                 now(Response::Fetched(copy))
             }
+            Request::SyncedLength(block) => {
+                self.standing.require_checked()?;
+                now(Response::SyncedLength(self.store.synced_length(block)))
+            }
             Request::Seal { block, epoch, seal } => self.seal(block, epoch, seal),
             Request::Fence { volume, epoch } => now(Response::Newest(self.fence(volume, epoch)?)),
             Request::Put { block, epoch, data } => self.put(block, epoch, &data),

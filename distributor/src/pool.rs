@@ -254,6 +254,20 @@ impl BlockPool for Distributor {
         })
     }
 
+    fn synced_length(&self, peer: PeerId, block: BlockRef) -> PoolFuture<Option<u32>> {
+        let answer = self.shared.peers.request(peer, Request::SyncedLength(block));
+        Box::pin(async move {
+            match answer.await {
+                // A peer before level 11 records none.
+                Err(PeerError::Refused(Refusal::Invalid)) => Ok(None),
+                answer => accepted(peer, answer, |response| match response {
+                    Response::SyncedLength(length) => Some(length),
+                    _ => None,
+                }),
+            }
+        })
+    }
+
     fn fence(&self, peer: PeerId, volume: VolumeId, epoch: Epoch) -> PoolFuture<Epoch> {
         self.request_one(peer, Request::Fence { volume, epoch }, |response| match response {
             Response::Newest(newest) => Some(newest),

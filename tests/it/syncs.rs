@@ -18,10 +18,10 @@ fn start() -> Cluster {
         ..ClusterOptions::default()
     });
     cluster.create_volume("disk", "64MiB");
-    wait_until("the stores have intent logs", Duration::from_secs(60), || {
+    wait_until("the stores record synced lengths", Duration::from_secs(60), || {
         let version =
             |index| fs::read(cluster.data_dir(index).join("block/superblock")).unwrap()[8];
-        (DAEMONS.map(version) == [2; 3]).then_some(()).ok_or("a superblock has version 1")
+        (DAEMONS.map(version) == [3; 3]).then_some(()).ok_or("a superblock has an older version")
     });
     cluster
 }

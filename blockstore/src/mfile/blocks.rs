@@ -29,6 +29,8 @@ pub(super) struct Entry {
     pub(super) in_new_slot: bool,
     /// CRC-32 (IEEE) of the content of an open block.
     pub(super) crc: u32,
+    /// The length that the last sync covers, which may still run. `None` if it is not recorded.
+    pub(super) synced: Option<u32>,
 }
 
 impl Entry {
@@ -43,6 +45,7 @@ impl Entry {
             written: 0,
             in_new_slot: false,
             crc: 0,
+            synced: None,
         }
     }
 

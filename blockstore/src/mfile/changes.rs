@@ -14,6 +14,8 @@ pub(super) struct Changes {
     pub(super) seals: BTreeMap<SlotIndex, SealEntry>,
     /// Slots with old copies of replaced blocks, whose seal entries are cleared last.
     pub(super) replaced: BTreeSet<SlotIndex>,
+    /// The entries of open blocks with the lengths that this sync covers. They are true only after it.
+    pub(super) synced: BTreeMap<SlotIndex, SealEntry>,
 }
 
 impl Changes {
@@ -27,7 +29,12 @@ impl Changes {
 
     /// The number of changed entries.
     pub(super) fn count(&self) -> usize {
-        self.seals.len() + self.replaced.len()
+        self.seals.len() + self.replaced.len() + self.synced.len()
+    }
+
+    /// The data is durable, so the synced lengths become ordinary entries.
+    pub(super) fn note_synced(&mut self) {
+        self.seals.append(&mut self.synced);
     }
 
     /// Adds the entries of later changes.
@@ -55,7 +62,7 @@ impl Changes {
 /// The map entry that goes with a seal entry.
 pub(super) fn name_of(entry: SealEntry) -> [u8; BlockRef::LEN] {
     match entry {
-        SealEntry::Open(name) | SealEntry::Sealed(name, _) | SealEntry::Put(name, _) => {
+        SealEntry::Open(name, _) | SealEntry::Sealed(name, ..) | SealEntry::Put(name, _) => {
             name.encode()
         }
         SealEntry::Piece(piece) => piece.name.encode(),

@@ -14,7 +14,7 @@ use super::slot::{FREE, SEAL_LEN};
 use super::tables::{Table, Tables};
 use crate::disk::{Disk, DiskFile};
 use crate::small_file::{temporary_path, write_file};
-use crate::superblock::{SUPERBLOCK, Superblock};
+use crate::superblock::{SUPERBLOCK, StoreFormat, Superblock};
 use crate::{BlockRef, DataFile, Error, FenceTable, Geometry, MfileOptions, PeerIdentity, spare};
 
 const DATA_FILE: &str = DataFile::Data.name();
@@ -26,7 +26,7 @@ pub(super) struct Files {
     pub(super) data: Box<dyn DiskFile>,
     pub(super) data_path: PathBuf,
     pub(super) tables: Tables,
-    pub(super) has_log: bool,
+    pub(super) format: StoreFormat,
 }
 
 /// The paths and lengths of the files.
@@ -68,7 +68,7 @@ pub(super) fn open(identity: &PeerIdentity, options: MfileOptions) -> Result<Fil
     let superblock =
         superblock.map_or_else(|| restore_superblock(identity, requested.block_size), Ok)?;
     identity.remember(DataFile::Superblock, superblock.encode());
-    let Superblock { geometry: found, has_log, .. } = superblock;
+    let Superblock { geometry: found, format, .. } = superblock;
     if found.block_size != requested.block_size {
         return Err(Error::BlockSize {
             dir,
@@ -76,7 +76,7 @@ pub(super) fn open(identity: &PeerIdentity, options: MfileOptions) -> Result<Fil
             requested: requested.block_size,
         });
     }
-    open_files(disk, &Layout { dir, geometry: found }, has_log)
+    open_files(disk, &Layout { dir, geometry: found }, format)
 }
 
 /// Grows the store if it is smaller than requested, and then returns its files. The new slots take the place of the intent
@@ -92,7 +92,7 @@ pub(super) fn resize(
         Ordering::Equal => Ok(None),
         Ordering::Greater => {
             grow(identity, files.geometry, geometry)?;
-            open_files(&**identity.disk(), &Layout { dir, geometry }, false).map(Some)
+            open_files(&**identity.disk(), &Layout { dir, geometry }, StoreFormat::Tables).map(Some)
         }
     }
 }
@@ -218,8 +218,11 @@ fn fill(identity: &PeerIdentity, layout: &Layout) -> Result<(), Error> {
         allocate(identity, &*file, &path, length)?;
     }
     FenceTable::create(disk, &layout.dir)?;
-    let superblock =
-        Superblock { geometry: layout.geometry, peer: identity.peer(), has_log: false };
+    let superblock = Superblock {
+        geometry: layout.geometry,
+        peer: identity.peer(),
+        format: StoreFormat::Tables,
+    };
     write_file(disk, &layout.superblock(), &superblock.encode())?;
     disk.sync_dir(&layout.dir).map_err(Error::io("sync", &layout.dir))
 }
@@ -233,7 +236,8 @@ fn grow(identity: &PeerIdentity, found: Geometry, requested: Geometry) -> Result
         let file = disk.open(&path).map_err(Error::io("open", &path))?;
         allocate(identity, &*file, &path, length)?;
     }
-    let superblock = Superblock { geometry: requested, peer: identity.peer(), has_log: false };
+    let superblock =
+        Superblock { geometry: requested, peer: identity.peer(), format: StoreFormat::Tables };
     identity.replace(DataFile::Superblock, superblock.encode())
 }
 
@@ -301,12 +305,13 @@ fn restore_superblock(identity: &PeerIdentity, block_size: u32) -> Result<Superb
     tracing::warn!("{} is missing; restoring it from the other files", path.display());
     let data = slot.dir.join(DATA_FILE);
     let has_log = IntentLog::exists(&*open_file(disk, &data, 0)?, &data, geometry)?;
-    let superblock = Superblock { geometry, peer: identity.peer(), has_log };
+    let format = if has_log { StoreFormat::IntentLog } else { StoreFormat::Tables };
+    let superblock = Superblock { geometry, peer: identity.peer(), format };
     identity.replace(DataFile::Superblock, superblock.encode())?;
     Ok(superblock)
 }
 
-fn open_files(disk: &dyn Disk, layout: &Layout, has_log: bool) -> Result<Files, Error> {
+fn open_files(disk: &dyn Disk, layout: &Layout, format: StoreFormat) -> Result<Files, Error> {
     let [data, map, seals] = layout.files();
     let geometry = layout.geometry;
     let (data, data_path) = (open_file(disk, &data.0, data.1)?, data.0);
@@ -319,7 +324,7 @@ fn open_files(disk: &dyn Disk, layout: &Layout, has_log: bool) -> Result<Files, 
         data_path: data_path.clone(),
         block_size: geometry.block_size,
     };
-    Ok(Files { geometry, data, data_path, tables, has_log })
+    Ok(Files { geometry, data, data_path, tables, format })
 }
 
 fn open_file(disk: &dyn Disk, path: &Path, length: u64) -> Result<Box<dyn DiskFile>, Error> {

@@ -22,6 +22,7 @@ pub(super) struct Recovered {
     pub(super) state: BlockState,
     /// Whether the name may be wrong, because the seal entry does not confirm it.
     pub(super) is_doubtful: bool,
+    pub(super) synced: Option<u32>,
 }
 
 /// A slot that was free.
@@ -51,6 +52,9 @@ pub(super) struct Index {
     /// Number of slots that the next write-backs will free.
     being_freed: u64,
     changes: Changes,
+    pub(super) records_synced_lengths: bool,
+    /// The blocks that were appended to since the last sync began, if their synced lengths are recorded.
+    grown: BTreeSet<BlockRef>,
     stamps: u32,
 }
 
@@ -67,15 +71,17 @@ impl Index {
     /// Adds a block that was found when the store was opened. [`reserve_restored`](Self::reserve_restored) must follow.
     pub(super) fn restore(&mut self, found: &Recovered) {
         self.insert(found.block, found.slot, found.state, false);
-        self.entry_mut(found.block).is_doubtful = found.is_doubtful;
+        let entry = self.entry_mut(found.block);
+        entry.is_doubtful = found.is_doubtful;
+        entry.synced = found.synced;
         self.blocks.settle(found.block);
     }
 
     /// Undoes that.
     pub(super) fn take_restored(&mut self, block: BlockRef) -> Option<Recovered> {
-        let Entry { slot, state, is_doubtful, .. } = self.blocks.remove(block)?;
+        let Entry { slot, state, is_doubtful, synced, .. } = self.blocks.remove(block)?;
         self.uncount(block, slot);
-        Some(Recovered { block, slot, state, is_doubtful })
+        Some(Recovered { block, slot, state, is_doubtful, synced })
     }
 
     /// Marks the slots of all blocks and `others` as used, and passes them to `used`. Returns the blocks that are not
@@ -268,8 +274,10 @@ impl Index {
     pub(super) fn create(&mut self, block: BlockRef, slot: FreeSlot) -> Entry {
         self.insert(block, slot.index, BlockState::Open { length: 0 }, true);
         self.lock(block);
+        let synced = self.records_synced_lengths.then_some(0);
         let entry = self.entry_mut(block);
         entry.in_new_slot = slot.is_new;
+        entry.synced = synced;
         *entry
     }
 
@@ -281,10 +289,14 @@ impl Index {
         entry.crc = crc;
         entry.state = BlockState::Open { length };
         entry.locked = false;
-        let (slot, was_hidden) = (entry.slot, std::mem::take(&mut entry.hidden));
+        let was_hidden = std::mem::take(&mut entry.hidden);
+        let Entry { slot, synced, .. } = *entry;
         self.changes.data = true;
         if was_hidden {
-            self.changes.name(slot, SealEntry::Open(block));
+            self.changes.name(slot, SealEntry::Open(block, synced));
+        }
+        if self.records_synced_lengths {
+            self.grown.insert(block);
         }
     }
 
@@ -294,10 +306,10 @@ impl Index {
         entry.state = BlockState::Sealed(seal);
         entry.locked = false;
         entry.is_doubtful = false;
-        let slot = entry.slot;
+        let Entry { slot, synced, .. } = *entry;
         self.count(block, slot, BlockState::Sealed(seal));
         self.blocks.settle(block);
-        self.changes.seals.insert(slot, SealEntry::Sealed(block, seal));
+        self.changes.seals.insert(slot, SealEntry::Sealed(block, seal, synced));
     }
 
     /// Records that a locked block was replaced by a sealed copy in `slot`, and unlocks it.
@@ -343,6 +355,12 @@ impl Index {
 
     /// Takes the changes for a sync that starts now.
     pub(super) fn take_changes(&mut self) -> Changes {
+        for block in std::mem::take(&mut self.grown) {
+            if let Some(Entry { slot, state: BlockState::Open { length }, .. }) = self.get(block) {
+                self.entry_mut(block).synced = Some(length);
+                self.changes.synced.insert(slot, SealEntry::Open(block, Some(length)));
+            }
+        }
         std::mem::take(&mut self.changes)
     }
 

@@ -9,11 +9,13 @@
 //! |     16 |    8 | kind   | 1 open, 2 sealed, 3 put, 4 piece, 5 shared, 6 clear, 7 replaced, 8 confirmed  |
 //! |     24 |   24 | name   | of the block or piece                                                         |
 //! |     48 |    8 | seal   | `u32` length and `u32` CRC-32 of the block                                    |
-//! |     56 |    4 | detail | the CRC-32 of a piece, or the size of the cells of a shared slot              |
+//! |     56 |    4 | detail | CRC-32 of a piece; size of cells; in kinds 1 and 2, synced length + 1         |
 //! |     60 |    4 | crc    | CRC-32 of the bytes before                                                    |
 //!
 //! Entries are synced together with the data that they describe, so a crash can leave them without it. A *confirmation* is
 //! written after the sync. The seals that follow the last one count only if their data has the right checksum.
+//!
+//! The *synced length* of an open block (level 11) is written after the sync too, in another entry of kind 1.
 
 use super::changes::Changes;
 use super::slot::{PieceEntry, SealEntry, SlotIndex};
@@ -65,9 +67,10 @@ impl Intent {
     pub(super) fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
         let ((number, slot, kind), (name, seal, detail)) = Field::take(&mut &*bytes)?;
         let (slot, name) = (SlotIndex(slot), BlockRef::decode(&name).ok());
+        let synced = u32::checked_sub(detail, 1);
         let intent = match kind {
-            1_u64 => Self::Set(slot, SealEntry::Open(name?)),
-            2 => Self::Set(slot, SealEntry::Sealed(name?, seal)),
+            1_u64 => Self::Set(slot, SealEntry::Open(name?, synced)),
+            2 => Self::Set(slot, SealEntry::Sealed(name?, seal, synced)),
             3 => Self::Set(slot, SealEntry::Put(name?, seal)),
             4 => Self::Set(slot, SealEntry::Piece(PieceEntry { name: name?, seal, crc: detail })),
             5 => Self::Set(slot, SealEntry::Shared(detail)),
@@ -80,9 +83,10 @@ impl Intent {
 }
 
 fn fields_of(entry: SealEntry) -> (u64, Option<BlockRef>, Option<Seal>, u32) {
+    let detail = |synced: Option<u32>| synced.map_or(0, |length| length + 1);
     match entry {
-        SealEntry::Open(name) => (1, Some(name), None, 0),
-        SealEntry::Sealed(name, seal) => (2, Some(name), Some(seal), 0),
+        SealEntry::Open(name, synced) => (1, Some(name), None, detail(synced)),
+        SealEntry::Sealed(name, seal, synced) => (2, Some(name), Some(seal), detail(synced)),
         SealEntry::Put(name, seal) => (3, Some(name), Some(seal), 0),
         SealEntry::Piece(PieceEntry { name, seal, crc }) => (4, Some(name), Some(seal), crc),
         SealEntry::Shared(size) => (5, None, None, size),
@@ -159,8 +163,8 @@ pub(super) fn replay(
                 is_all_intact &= content == Content::Intact;
                 match (content, entry) {
                     // Its first records may have been flushed.
-                    (Content::Torn, SealEntry::Sealed(block, _)) => {
-                        changes.name(slot, SealEntry::Open(block));
+                    (Content::Torn, SealEntry::Sealed(block, _, synced)) => {
+                        changes.name(slot, SealEntry::Open(block, synced));
                     }
                     (Content::Torn, _) => {}
                     // A read error does not show that the sync was interrupted.
@@ -194,6 +198,18 @@ mod tests {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
             assert_eq!(Intent::decode(&damaged), None, "byte {at}");
+        }
+    }
+
+    #[test]
+    fn an_entry_without_a_synced_length_has_the_bytes_of_level_10() {
+        for (synced, detail) in [(None, [0, 0]), (Some(0), [1, 0]), (Some(0x200), [1, 2])] {
+            let sealed = SealEntry::Sealed(block(5), Seal::of(&[1; 0x400]), synced);
+            for entry in [SealEntry::Open(block(5), synced), sealed] {
+                let intent = Intent::Set(SlotIndex(9), entry);
+                assert_eq!(intent.encode(7)[56..60], [detail, [0, 0]].concat());
+                assert_eq!(Intent::decode(&intent.encode(7)), Some((7, intent)));
+            }
         }
     }
 

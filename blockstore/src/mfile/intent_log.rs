@@ -131,13 +131,19 @@ impl IntentLog {
     }
 
     /// Makes changes and their data durable with one sync. Only one caller may do so at a time.
-    pub(super) fn commit(&self, file: &dyn DiskFile, changes: Changes) -> Result<(), Error> {
+    ///
+    /// The confirmation and the synced lengths are written before it returns, so they outlast the process. They
+    /// are durable after the next sync.
+    pub(super) fn commit(&self, file: &dyn DiskFile, mut changes: Changes) -> Result<(), Error> {
         self.append(file, &mut self.state.lock(), Intent::all_of(&changes))?;
         file.sync().map_err(Error::io("sync", &self.path))?;
         let state = &mut *self.state.lock();
-        if changes.seals.iter().any(|(slot, entry)| entry.content_seal(*slot).is_some()) {
-            self.append(file, state, [Intent::Confirmed].into_iter())?;
-        }
+        let has_seals =
+            changes.seals.iter().any(|(slot, entry)| entry.content_seal(*slot).is_some());
+        let synced = changes.synced.iter().map(|(slot, entry)| Intent::Set(*slot, *entry));
+        // The confirmation comes first, as it says that all entries before it are durable.
+        self.append(file, state, has_seals.then_some(Intent::Confirmed).into_iter().chain(synced))?;
+        changes.note_synced();
         state.logged.changes.add(changes);
         state.logged.end = state.end;
         Ok(())

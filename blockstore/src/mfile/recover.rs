@@ -88,6 +88,7 @@ pub(super) fn recover(files: &Files, pieces: &PieceTable) -> Result<Content, Err
     let mut index = Index::new(files.geometry);
     let (mut nameless, mut freed, mut shared) = (Vec::new(), Vec::new(), BTreeSet::new());
     let mut add = |slot: SlotIndex, found| {
+        let synced = if let Found::Open(_, synced) = found { synced } else { None };
         let (block, state, is_doubtful) = match found {
             Found::Free => return,
             Found::InvalidRef => {
@@ -105,10 +106,10 @@ pub(super) fn recover(files: &Files, pieces: &PieceTable) -> Result<Content, Err
                 index.set_piece_crc(slot, entry.crc);
                 (entry.name, BlockState::Sealed(entry.seal), false)
             }
-            Found::Open(block) => (block, BlockState::Unsettled, false),
+            Found::Open(block, _) => (block, BlockState::Unsettled, false),
             Found::Sealed(block, seal) => (block, BlockState::Sealed(seal), false),
         };
-        let mut best = Recovered { block, slot, state, is_doubtful };
+        let mut best = Recovered { block, slot, state, is_doubtful, synced };
         if let Some(mut other) = index.take_restored(block) {
             if (rank(files, &index, &other), other.slot) < (rank(files, &index, &best), best.slot) {
                 std::mem::swap(&mut best, &mut other);

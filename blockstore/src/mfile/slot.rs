@@ -8,9 +8,9 @@
 //!
 //! | offset | size | field  | meaning                                                          |
 //! |-------:|-----:|--------|------------------------------------------------------------------|
-//! |      0 |    4 | length | sealed length in bytes; 0 if open                                |
+//! |      0 |    4 | length | sealed or synced length in bytes; 0 in state 1                   |
 //! |      4 |    4 | crc    | CRC-32 (IEEE) of the content; 0 if open                          |
-//! |      8 |    4 | state  | 1 open, 2 sealed                                                 |
+//! |      8 |    4 | state  | 1 open, 2 sealed, 3 open with a synced length (level 11)         |
 //! |     12 |    4 | bind   | CRC-32 (IEEE) of `u64` slot number, `BlockRef`, bytes 0 to 11    |
 //!
 //! A seal entry is written after the map entry is durable, and for a sealed block also after its
@@ -59,8 +59,10 @@ pub(super) struct PieceEntry {
 /// The new entry of a slot in the seal table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SealEntry {
-    Open(BlockRef),
-    Sealed(BlockRef, Seal),
+    /// With its synced length, if the store records that.
+    Open(BlockRef, Option<u32>),
+    /// With the synced length that it had before, which counts if a crash tears the rest.
+    Sealed(BlockRef, Seal, Option<u32>),
     /// Sealed, and written as a whole.
     Put(BlockRef, Seal),
     Piece(PieceEntry),
@@ -73,9 +75,9 @@ impl SealEntry {
     /// The length and the checksum of the bytes that it vouches for.
     pub(super) fn content_seal(self, slot: SlotIndex) -> Option<Seal> {
         match self {
-            Self::Sealed(_, seal) | Self::Put(_, seal) => Some(seal),
+            Self::Sealed(_, seal, _) | Self::Put(_, seal) => Some(seal),
             Self::Piece(piece) => Some(Seal { length: slot.cell_size(), crc: piece.crc }),
-            Self::Open(_) | Self::Shared(_) | Self::Clear => None,
+            Self::Open(..) | Self::Shared(_) | Self::Clear => None,
         }
     }
 }
@@ -86,6 +88,7 @@ const STATE: usize = 8;
 const BIND: usize = 12;
 const OPEN: u32 = 1;
 const SEALED: u32 = 2;
+const SYNCED: u32 = 3;
 
 /// Encoded size of an entry of the seal table.
 pub(super) const SEAL_LEN: usize = BIND + size_of::<u32>();
@@ -95,9 +98,18 @@ pub(super) const FREE: [u8; SEAL_LEN] = [0; SEAL_LEN];
 
 /// The seal entry of a slot that holds `block`. The block is open if `seal` is `None`.
 pub(super) fn encode(slot: SlotIndex, block: BlockRef, seal: Option<Seal>) -> [u8; SEAL_LEN] {
-    let mut entry = FREE;
     let state = if seal.is_some() { SEALED } else { OPEN };
-    let Seal { length, crc } = seal.unwrap_or(Seal { length: 0, crc: 0 });
+    encode_state(slot, block, state, seal.unwrap_or(Seal { length: 0, crc: 0 }))
+}
+
+/// That of an open block with this synced length.
+pub(super) fn encode_synced(slot: SlotIndex, block: BlockRef, length: u32) -> [u8; SEAL_LEN] {
+    encode_state(slot, block, SYNCED, Seal { length, crc: 0 })
+}
+
+fn encode_state(slot: SlotIndex, block: BlockRef, state: u32, seal: Seal) -> [u8; SEAL_LEN] {
+    let Seal { length, crc } = seal;
+    let mut entry = FREE;
     entry[LENGTH..CONTENT_CRC].copy_from_slice(&length.to_le_bytes());
     entry[CONTENT_CRC..STATE].copy_from_slice(&crc.to_le_bytes());
     entry[STATE..BIND].copy_from_slice(&state.to_le_bytes());
@@ -118,7 +130,7 @@ fn bind(slot: SlotIndex, name: &[u8; BlockRef::LEN], entry: &[u8; SEAL_LEN]) -> 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Free,
-    Open(BlockRef),
+    Open(BlockRef, Option<u32>),
     Sealed(BlockRef, Seal),
     Piece(PieceEntry),
     Unverified(BlockRef),
@@ -143,7 +155,8 @@ pub(super) fn classify(
     }
     let seal = Seal { length: u32_at(entry, LENGTH), crc: u32_at(entry, CONTENT_CRC) };
     match u32_at(entry, STATE) {
-        OPEN => Found::Open(block),
+        OPEN => Found::Open(block, None),
+        SYNCED if seal.length <= block_size => Found::Open(block, Some(seal.length)),
         SEALED if seal.length <= block_size => Found::Sealed(block, seal),
         _ => Found::Unverified(block),
     }
@@ -176,14 +189,19 @@ mod tests {
         bound.extend(&entry[..BIND]);
         assert_eq!(u32_at(&entry, BIND), crc32fast::hash(&bound));
         assert_eq!(encode(SLOT, block(), None)[..BIND], [0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0]);
+        let synced = encode_synced(SLOT, block(), 0x1200);
+        assert_eq!(synced[..BIND], [0, 0x12, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0]);
+        let found = classify(SLOT, &block().encode(), &synced, 0x8000);
+        assert_eq!(found, Found::Open(block(), Some(0x1200)));
     }
 
     #[test]
     fn every_flipped_byte_is_detected() {
         let name = block().encode();
-        for seal in [None, Some(SEAL)] {
+        let [open, sealed] = [None, Some(SEAL)].map(|seal| encode(SLOT, block(), seal));
+        for intact in [open, sealed, encode_synced(SLOT, block(), 0x1200)] {
             for index in 0..SEAL_LEN {
-                let mut entry = encode(SLOT, block(), seal);
+                let mut entry = intact;
                 entry[index] ^= 4;
                 assert_eq!(classify(SLOT, &name, &entry, 0x8000), Found::Unverified(block()));
             }
@@ -211,7 +229,7 @@ mod tests {
             ] {
                 let found = match classify(SLOT, &name, &entry, 0x8000) {
                     Found::Free => "free",
-                    Found::Open(_) => "open",
+                    Found::Open(..) => "open",
                     Found::Sealed(_, _) => "sealed",
                     Found::Piece(_) => "piece",
                     Found::Unverified(_) => "unverified",

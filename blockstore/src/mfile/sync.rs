@@ -16,7 +16,7 @@ use super::changes::Changes;
 use super::commit::CommitResult;
 use super::intent_log::IntentLog;
 use super::tables::Tables;
-use crate::superblock::Superblock;
+use crate::superblock::{StoreFormat, Superblock};
 use crate::{DataFile, Error};
 
 impl Mfile {
@@ -30,7 +30,7 @@ impl Mfile {
     }
 
     fn sync_round(&self) -> Result<(), Error> {
-        let changes = self.lock().index.take_changes();
+        let mut changes = self.lock().index.take_changes();
         let has_entries = changes.count() > 0;
         let can_wait = has_entries && !self.lock().index.needs_freed_slots();
         if let Some(log) = self.log.get().filter(|log| can_wait && log.has_room(&changes)) {
@@ -42,6 +42,7 @@ impl Mfile {
         if has_entries {
             let tables = self.tables.lock();
             self.empty_log(&tables)?;
+            changes.note_synced();
             tables.store(&self.pieces, &changes)?;
             self.free_slots(&changes);
         }
@@ -65,13 +66,28 @@ impl Mfile {
         if self.log.get().is_some() {
             return Ok(());
         }
-        let Self { geometry, identity, data_path, .. } = self;
+        let Self { geometry, data_path, .. } = self;
         let log = IntentLog::create(&*tables.data, data_path, *geometry)?;
         self.or_poison(|| tables.data.sync().map_err(Error::io("sync", data_path)))?;
-        let superblock = Superblock { geometry: *geometry, peer: identity.peer(), has_log: true };
-        identity.replace(DataFile::Superblock, superblock.encode())?;
+        self.store_format(StoreFormat::IntentLog)?;
         self.log.get_or_init(|| log);
         Ok(())
+    }
+
+    pub(super) fn add_synced_lengths(&self) -> Result<(), Error> {
+        self.add_log()?;
+        let _tables = self.tables.lock();
+        if !self.lock().index.records_synced_lengths {
+            self.store_format(StoreFormat::SyncedLengths)?;
+            self.lock().index.records_synced_lengths = true;
+        }
+        Ok(())
+    }
+
+    fn store_format(&self, format: StoreFormat) -> Result<(), Error> {
+        let Self { geometry, identity, .. } = self;
+        let superblock = Superblock { geometry: *geometry, peer: identity.peer(), format };
+        identity.replace(DataFile::Superblock, superblock.encode())
     }
 
     fn free_slots(&self, stored: &Changes) {

@@ -115,8 +115,9 @@ impl Tables {
                     pieces.write(slot, None)?;
                     continue;
                 }
-                SealEntry::Open(block) => slot::encode(slot, block, None),
-                SealEntry::Sealed(block, seal) | SealEntry::Put(block, seal) => {
+                SealEntry::Open(block, None) => slot::encode(slot, block, None),
+                SealEntry::Open(block, Some(synced)) => slot::encode_synced(slot, block, synced),
+                SealEntry::Sealed(block, seal, _) | SealEntry::Put(block, seal) => {
                     slot::encode(slot, block, Some(seal))
                 }
                 SealEntry::Shared(size) => cells::mark(size).1,

@@ -34,12 +34,13 @@ impl Timers {
 impl Keeper {
     /// Uses the disk, whatever is cached. Blocks the thread.
     pub fn attempt(&self, attempt: Attempt) -> Result<(), Refusal> {
+        let unless_full =
+            |error: Error| if error.is_out_of_space() { Refusal::Full } else { self.refuse(error) };
         match attempt {
             Attempt::Read => self.store.check_reads().map_err(to_refusal),
             Attempt::Sync => self.store.check_syncs().map_err(|error| self.refuse(error)),
-            Attempt::StartIntentLog => self.store.start_intent_log().map_err(|error| {
-                if error.is_out_of_space() { Refusal::Full } else { self.refuse(error) }
-            }),
+            Attempt::StartIntentLog => self.store.start_intent_log().map_err(unless_full),
+            Attempt::RecordSyncedLengths => self.store.record_synced_lengths().map_err(unless_full),
             Attempt::WriteBack => self.count_failure(self.store.write_back()),
             Attempt::Stamp(stamp) => {
                 self.sync()?;

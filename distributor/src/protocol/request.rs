@@ -23,6 +23,7 @@
 //! | 16 | release |                        | `u64` ring version, then blocks and pieces               |
 //! | 17 | damaged | 1: start after a name  | block or piece if flagged                                |
 //! | 18 | probe   | 1: sync the disk       | padding                                                  |
+//! | 19 | synced length |                  | block                                                    |
 //!
 //! Requests with epoch 0 are repairs by other daemons. See [`Keeper`](crate::Keeper) for their
 //! rules.
@@ -111,6 +112,8 @@ pub enum Request {
     Probe {
         sync: bool,
     },
+    /// Asks how much of an unsettled copy was synced. It needs feature level 11.
+    SyncedLength(BlockRef),
 }
 
 pub(crate) const APPEND: u8 = 1;
@@ -131,6 +134,7 @@ const PUT_PIECE: u8 = 15;
 const RELEASE: u8 = 16;
 pub(super) const DAMAGED: u8 = 17;
 pub(super) const PROBE: u8 = 18;
+pub(super) const SYNCED_LENGTH: u8 = 19;
 
 /// The first flag. Its meaning depends on the op.
 const FLAG: u8 = 1;
@@ -197,6 +201,7 @@ impl Request {
                 payload.push(Bytes::from_static(&PADDING));
                 (PROBE, u8::from(sync), Vec::new())
             }
+            Request::SyncedLength(block) => (SYNCED_LENGTH, 0, encode(&block)),
             Request::Status => (STATUS, 0, Vec::new()),
             Request::FullStatus => (FULL_STATUS, 0, Vec::new()),
             Request::ReadMany(ranges) => (READ_MANY, 0, encode(&ranges)),
@@ -277,6 +282,7 @@ impl Request {
                 fields.clear();
                 Request::Probe { sync: flag }
             }
+            SYNCED_LENGTH => Request::SyncedLength(Field::take(fields)?),
             STATUS => Request::Status,
             FULL_STATUS => Request::FullStatus,
             READ_MANY => Request::ReadMany(Field::take(fields)?),
@@ -387,6 +393,7 @@ mod tests {
         let ranges = vec![(block, ByteRange { offset: 1, length: 2 })];
         check(Request::ReadMany(ranges), 13, 0, &[BLOCK, &bytes]);
         check(Request::Parts(vec![block]), 14, 0, &[BLOCK]);
+        check(Request::SyncedLength(block), 19, 0, &[BLOCK]);
         let put = Request::PutPiece {
             name: block,
             seal,

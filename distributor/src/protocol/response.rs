@@ -13,6 +13,7 @@
 //! | status              | seventeen `u64`: the fields of [`Status`] in order                   |
 //! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0, from level 10 on `u64` 1 if unchecked and `u64` sustained times of a sync and of a read; more is ignored |
 //! | probe               | padding                                                              |
+//! | synced length       | `u32` length, or nothing if it is not known                          |
 //! | all others          | nothing                                                              |
 //!
 //! | status | error             | body                  | | status | error         | body            |
@@ -37,6 +38,7 @@ use torus_metadata::{Revision, RingVersion};
 use super::frame::{Body, Frame};
 use super::request::{
     DAMAGED, FENCE, FETCH, FULL_STATUS, LIST, PARTS, PROBE, READ, READ_MANY, STATE, STATUS,
+    SYNCED_LENGTH,
 };
 use crate::{FrameError, Redundancy, Refusal};
 
@@ -93,6 +95,7 @@ pub enum Response {
     FullStatus(Status),
     /// Without a state: the peer remembers that this block was deleted.
     Parts(Vec<(BlockRef, Option<BlockState>)>),
+    SyncedLength(Option<u32>),
 }
 
 /// Encodes a reply as status and body.
@@ -137,6 +140,7 @@ impl Response {
             Response::Newest(epoch) => encode(&epoch),
             Response::States(states) => encode(&states),
             Response::Parts(parts) => encode(&parts),
+            Response::SyncedLength(length) => encode(&Vec::from_iter(length)),
             Response::Blocks(blocks) => {
                 let blocks = blocks.into_iter().map(|(block, state)| (block, Some(state)));
                 encode(&blocks.collect::<Vec<_>>())
@@ -171,6 +175,7 @@ impl Response {
             FENCE => Response::Newest(Field::take(body)?),
             STATE => Response::States(Field::take(body)?),
             PARTS => Response::Parts(Field::take(body)?),
+            SYNCED_LENGTH => Response::SyncedLength(Field::take(body)),
             LIST | DAMAGED => {
                 let blocks: Vec<(BlockRef, Option<BlockState>)> = Field::take(body)?;
                 let blocks = blocks.into_iter().map(|(block, state)| Some((block, state?)));
@@ -333,6 +338,8 @@ mod tests {
         let bytes = [&block.encode()[..], &bytes[..12]].concat();
         check(LIST, Ok(Response::Blocks(vec![(block, sealed)])), 0, &bytes);
         check(PARTS, Ok(Response::Parts(vec![(block, Some(sealed))])), 0, &bytes);
+        check(SYNCED_LENGTH, Ok(Response::SyncedLength(Some(0x200))), 0, &[0, 2, 0, 0]);
+        check(SYNCED_LENGTH, Ok(Response::SyncedLength(None)), 0, &[]);
         let bytes: Vec<u8> = (1_u64..18).flat_map(u64::to_le_bytes).collect();
         let status = Status::take(&mut &bytes[..]).unwrap();
         assert_eq!((status.used_blocks, status.redundancy.missing_bytes), (1, 16));

@@ -26,9 +26,10 @@ pub(super) fn allows(user: &ConnectedUser, request: &Request) -> bool {
             let may_write = |block: &BlockRef| may(block.volume, Access::Write);
             *epoch != REPAIR_EPOCH && blocks.iter().all(may_write)
         }
-        Request::Read { block, .. } | Request::Fetch { block } | Request::Suspect { block } => {
-            may_read(block)
-        }
+        Request::Read { block, .. }
+        | Request::Fetch { block }
+        | Request::Suspect { block }
+        | Request::SyncedLength(block) => may_read(block),
         Request::ReadMany(ranges) => ranges.iter().all(|(block, _)| may_read(block)),
         Request::State(StateQuery { blocks, .. }) | Request::Parts(blocks) => {
             blocks.iter().all(may_read)

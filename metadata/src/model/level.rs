@@ -76,6 +76,8 @@ impl FeatureLevel {
     pub const HISTORY: Self = Self(10);
     /// Stores keep an intent log.
     pub const INTENT_LOG: Self = Self(10);
+    /// Stores record how much of each open block was synced.
+    pub const SYNCED_LENGTHS: Self = Self(11);
 
     /// Checks that a cluster of this level can use what came with `needed`.
     ///

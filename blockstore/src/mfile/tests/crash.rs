@@ -37,6 +37,7 @@ enum Step {
     Pack,
     Sync,
     StartLog,
+    RecordLengths,
     WriteBack,
 }
 
@@ -54,6 +55,9 @@ struct Model {
     now: BTreeMap<u64, Content>,
     allowed: BTreeMap<u64, BTreeSet<Content>>,
     writes: u64,
+    records_lengths: bool,
+    /// For open blocks whose synced lengths are recorded: the last one, and the least that a crash may leave.
+    lengths: BTreeMap<u64, (usize, usize)>,
 }
 
 impl Model {
@@ -65,7 +69,10 @@ impl Model {
                 BlockState::Sealed(seal) => {
                     Content::Sealed(read(store, held, seal.length as usize))
                 }
-                _ => Content::Open(Vec::new(), 0),
+                _ => {
+                    let synced = store.synced_length(held).unwrap_or(0) as usize;
+                    Content::Open(read(store, held, synced), 0)
+                }
             };
             model.now.insert(held.index.0, content);
         }
@@ -92,13 +99,30 @@ impl Model {
         self.allowed = self.now.iter().map(|(&index, now)| (index, [now.clone()].into())).collect();
     }
 
+    /// A sync that has had work to do makes the lengths durable that the one before has recorded.
+    fn record_lengths(&mut self) {
+        let now = |index: &u64| match self.now.get(index) {
+            Some(Content::Open(bytes, _)) => Some(bytes.len()),
+            _ => None,
+        };
+        self.lengths.retain(|index, _| now(index).is_some());
+        if self.lengths.iter().any(|(index, (last, _))| now(index) != Some(*last)) {
+            for (index, (last, least)) in &mut self.lengths {
+                *least = std::mem::replace(last, now(index).unwrap());
+            }
+        }
+    }
+
     /// Applies a step to the store and the model. Returns `false` if it failed.
     fn run(&mut self, store: &Mfile, step: Step) -> bool {
         self.writes += 1;
         match step {
             Step::Append(index, length) => {
                 let (mut bytes, durable) = match self.now(index) {
-                    Content::Absent => (Vec::new(), 0),
+                    Content::Absent => {
+                        self.lengths.extend(self.records_lengths.then_some((index, (0, 0))));
+                        (Vec::new(), 0)
+                    }
                     Content::Open(bytes, durable) => (bytes, durable),
                     Content::Sealed(_) => return true,
                 };
@@ -133,14 +157,26 @@ impl Model {
             }
             Step::Delete(index) => {
                 self.set(index, Content::Absent);
+                self.lengths.remove(&index);
                 store.delete(block(index)).is_ok()
             }
             Step::Pack => store.pack(usize::MAX).is_ok(),
             Step::StartLog => store.start_intent_log().is_ok(),
-            Step::WriteBack => self.run(store, Step::Sync) && store.write_back().is_ok(),
+            Step::RecordLengths => {
+                self.records_lengths = store.record_synced_lengths().is_ok();
+                self.records_lengths
+            }
+            Step::WriteBack => {
+                let is_done = self.run(store, Step::Sync) && store.write_back().is_ok();
+                if is_done {
+                    self.lengths.values_mut().for_each(|(last, least)| *least = *last);
+                }
+                is_done
+            }
             Step::Sync => {
                 let synced = store.sync().is_ok();
                 if synced {
+                    self.record_lengths();
                     self.synced();
                 }
                 synced
@@ -157,6 +193,13 @@ impl Model {
                 allowed.iter().map(describe).collect::<Vec<_>>()
             );
         }
+        for (&index, &(_, least)) in &self.lengths {
+            let is_new = self.allowed[&index].contains(&Content::Absent);
+            if !is_new && store.state(block(index)) == Some(BlockState::Unsettled) {
+                let found = store.synced_length(block(index)).map(|length| length as usize);
+                assert!(found >= Some(least), "{case}: block {index} has {found:?} of {least}");
+            }
+        }
         for (held, _) in store.list(None, usize::MAX) {
             let known = self.allowed.contains_key(&held.index.0) && held == block(held.index.0);
             assert!(known, "{case}: {held} was never written");
@@ -168,7 +211,10 @@ fn matches_model(store: &Mfile, index: u64, content: &Content) -> bool {
     match (store.state(block(index)), content) {
         (None, Content::Absent) => true,
         (Some(BlockState::Unsettled), Content::Open(bytes, durable)) => {
-            read(store, block(index), *durable) == bytes[..*durable]
+            // No crash tears what is said to be synced.
+            let intact =
+                store.synced_length(block(index)).map_or(0, |it| it as usize).max(*durable);
+            bytes.get(..intact) == Some(&read(store, block(index), intact))
         }
         (Some(BlockState::Sealed(seal)), Content::Sealed(bytes)) => {
             seal == Seal::of(bytes)
@@ -251,14 +297,17 @@ fn check_after(disk: &SimDisk, model: &Model, seed: u64, case: &str) -> SimDisk 
     disk.after_crash(1)
 }
 
-/// Explores the histories as they are, and with an intent log that every second sync writes back.
+/// Explores the histories as they are, and with an intent log that every second sync writes back, without and
+/// with synced lengths.
 fn explore(base: &SimDisk, first: &[Step], second: &[Step], seeds: u64) {
     crash_everywhere(base, first, second, seeds);
     let mut syncs = [Step::Sync, Step::WriteBack].into_iter().cycle();
     let steps =
         first.iter().map(|it| if let Step::Sync = it { syncs.next().unwrap() } else { *it });
-    let logged: Vec<_> = [Step::StartLog].into_iter().chain(steps).collect();
-    crash_everywhere(base, &logged, second, seeds);
+    let steps: Vec<_> = steps.collect();
+    for start in [Step::StartLog, Step::RecordLengths] {
+        crash_everywhere(base, &[&[start], &steps[..]].concat(), second, seeds);
+    }
 }
 
 /// Crashes after every operation of `first`, and after each of these crashes also during `second`.
@@ -418,6 +467,16 @@ fn the_intent_log_fills_up_and_wraps_around() {
     crash_everywhere(&disk_with_cells(), &first, &[Put(1, 9), Sync, Put(1, 900), Sync], 3);
 }
 
+#[test]
+fn synced_lengths_lag_by_one_sync_at_most() {
+    use Step::{Append, RecordLengths, Seal, Sync};
+    // They fill the log, so that a sync also stores them in the tables itself.
+    let mut first = vec![RecordLengths];
+    first.extend((0..50).flat_map(|_| [Append(1, 15), Append(2, 9), Append(3, 20), Sync]));
+    first.extend([Append(1, 200), Seal(1), Append(4, 600), Sync]);
+    crash_everywhere(&disk_with_earlier_blocks(), &first, &[Seal(2), Sync], 4);
+}
+
 fn step() -> impl Strategy<Value = Step> {
     let index = 0..5_u64;
     prop_oneof![
@@ -430,6 +489,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => prop::strategy::Just(Step::Pack),
         3 => prop::strategy::Just(Step::Sync),
         2 => prop::strategy::Just(Step::StartLog),
+        1 => prop::strategy::Just(Step::RecordLengths),
         1 => prop::strategy::Just(Step::WriteBack),
     ]
 }

@@ -144,3 +144,31 @@ fn the_sync_of_another_caller_counts() {
     assert_eq!(disk.counts().syncs, before);
     assert_eq!(read(&open(&disk.after_crash(0)).unwrap(), block(2), 512), [2; 512]);
 }
+
+#[test]
+fn a_synced_length_costs_no_sync_and_outlasts_the_process() {
+    let (disk, store) = new_store();
+    store.append(block(1), 0, &[1; 512]).unwrap();
+    store.record_synced_lengths().unwrap();
+    let before = disk.counts().syncs;
+    for offset in [0, 512] {
+        store.append(block(2), offset, &[2; 512]).and_then(|()| store.sync()).unwrap();
+    }
+    store.sync().unwrap();
+    assert_eq!(disk.counts().syncs - before, 2);
+    store.append(block(2), 1024, &[2; 512]).unwrap();
+    let lengths = |disk| [1, 2].map(|index| open(&disk).unwrap().synced_length(block(index)));
+    assert_eq!(lengths(disk.after_crash(0)), [None, Some(512)]);
+    assert_eq!(lengths(disk.after_kill()), [None, Some(1024)]);
+}
+
+#[test]
+fn a_store_goes_on_recording_synced_lengths_after_a_restart() {
+    let (disk, store) = new_store();
+    store.record_synced_lengths().unwrap();
+    let disk = disk.after_crash(0);
+    let store = open(&disk).unwrap();
+    store.start_intent_log().unwrap();
+    store.append(block(1), 0, &[1; 512]).and_then(|()| store.write_back()).unwrap();
+    assert_eq!(open(&disk.after_crash(0)).unwrap().synced_length(block(1)), Some(512));
+}

@@ -136,6 +136,7 @@ fn op_number(request: &Request) -> u64 {
         Request::PutPiece { .. } => 15,
         Request::Release { .. } => 16,
         Request::Damaged { .. } => 17,
+        Request::SyncedLength(_) => 19,
         Request::Probe { .. } => 18,
     }
 }
