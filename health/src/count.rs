@@ -72,8 +72,11 @@ impl Count {
 
     /// The verdict on the volume by this census, in the situation of its roll.
     pub fn verdict(&self, roll: &Roll, volume: &Volume) -> Verdict {
-        let findings =
-            Findings { census: self.census.clone(), loss: volume.loss().cloned(), since: None };
+        let findings = Findings {
+            census: self.census.clone(),
+            loss: volume.loss().cloned(),
+            ..Findings::default()
+        };
         judge(&roll.situation, [&Volume { findings: Some(Box::new(findings)), ..volume.clone() }])
             .remove(0)
     }
@@ -82,8 +85,7 @@ impl Count {
     pub(crate) fn add_log_end(&mut self, roll: &Roll, volume: &Volume, peers: &[PeerId]) {
         // Nobody waits for a peer that was given up.
         let registered = peers.iter().filter_map(|peer| roll.situation.peer(*peer));
-        let answers = |peer| roll.counts(peer) && !roll.answers[&peer].status.is_unchecked;
-        let (up, down): (Vec<_>, Vec<_>) = registered.partition(|peer| answers(peer.id));
+        let (up, down): (Vec<_>, Vec<_>) = registered.partition(|peer| roll.serves_logs(peer.id));
         let reliable = up.iter().filter(|peer| !peer.is_behind_with(volume)).map(|peer| peer.id);
         let margin = roll.situation.machines.margin_of(reliable.collect(), 1);
         self.census.margin = self.census.margin.weakest(margin.unwrap_or_default());

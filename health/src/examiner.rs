@@ -159,7 +159,7 @@ impl Examiner {
                 if log.is_some() {
                     loss.get_or_insert_default().log = log;
                 }
-                return Ok(Findings { census, loss, since: None });
+                return Ok(Findings { census, loss, ..Findings::default() });
             }
             let Losses { parts, used } = self.losses(family, &count.lost).await?;
             if used.is_empty() && !has_inode(&count.lost) {
@@ -171,7 +171,7 @@ impl Examiner {
                 log,
                 is_acknowledged: false,
             });
-            Ok(Findings { census, loss, since: None })
+            Ok(Findings { census, loss, ..Findings::default() })
         })
     }
 
@@ -228,7 +228,9 @@ impl Examiner {
             needs.blocks = needs.blocks.iter().filter(|block| !unfilled.contains(*block)).collect();
         }
         let mut count = Count::new(roll, family.volume(), tally, &needs.blocks);
-        LogEnd { roll, volume: family.volume(), needs: &log }.add_to(&mut count).await?;
+        let log_end = LogEnd { roll, volume: family.volume(), needs: &log };
+        log_end.add_to(&mut count).await?;
+        log_end.add_doubt(&self.services, &mut count).await?;
         count.is_log_broken |= is_cut;
         match table_error.or(needs.error) {
             Some(_) if has_inode(&count.waiting) => count.add_gap(Gap::List, None, Vec::new()),

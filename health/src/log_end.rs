@@ -1,9 +1,10 @@
 //! Predicts what a recovery would make of the end of a volume's log. The rules are those of `torus_volume`'s recovery,
 //! and the simulation of the states compares the two.
 
+use torus_blockstore::PeerId;
 use torus_distributor::Part;
-use torus_metadata::{Gap, Volume};
-use torus_volume::LogNeeds;
+use torus_metadata::{FeatureLevel, Gap, Volume};
+use torus_volume::{LogNeeds, Services, awaited_for_end};
 
 use crate::count::Count;
 use crate::error::Error;
@@ -37,6 +38,45 @@ impl LogEnd<'_> {
                 && peers.iter().all(|it| !count.census.silent.contains(it))
         });
         count.is_log_broken = has_lost || (volume.lock.is_none() && would_give_up);
+        Ok(())
+    }
+
+    /// Adds the peers that a recovery would wait for, because the others cannot show that the log ends where they have it.
+    pub(crate) async fn add_doubt(
+        &self,
+        services: &Services,
+        count: &mut Count,
+    ) -> Result<(), Error> {
+        let Self { roll, volume, needs } = *self;
+        let silent = roll.silent();
+        let is_silent = |peer: &PeerId| silent.contains(peer);
+        if !needs.peers.iter().flatten().any(is_silent) {
+            return Ok(());
+        }
+        let found = roll.ask_all(needs.open.keys().copied().collect()).await?;
+        let is_sound = |it: &Part| {
+            it.seal.is_some() && roll.counts(it.peer) && !roll.may_be_damaged(it.peer, it.name)
+        };
+        let mut open = Vec::new();
+        for (block, peers) in &needs.open {
+            let is_complete = found.get(block).is_some_and(|parts| parts.iter().any(is_sound));
+            if !is_complete && !volume.may_cut_log_in(block) {
+                open.push((
+                    *block,
+                    peers.iter().filter_map(|it| roll.situation.peer(*it)).collect(),
+                ));
+            }
+        }
+        let awaited = awaited_for_end(&*services.pool, volume, open, |peer| roll.serves_logs(peer));
+        let awaited = awaited.await.map_err(|_| Error::Silence)?;
+        if !awaited.is_empty() {
+            count.add_gap(Gap::LastWrites, None, awaited);
+            // No cut replaces the fence that each block needs.
+            let is_out_of_reach = |peers: &Vec<_>| peers.iter().all(is_silent);
+            let can_be_cut = services.view.read().level >= Some(FeatureLevel::CUT_LOG)
+                && !needs.peers.iter().any(is_out_of_reach);
+            count.census.is_end_in_doubt = can_be_cut.then_some(true);
+        }
         Ok(())
     }
 

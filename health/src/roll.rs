@@ -97,6 +97,11 @@ impl Roll {
         self.answers.contains_key(&peer) && !self.leaving.contains(&peer)
     }
 
+    /// Whether it counts, and would answer a recovery.
+    pub(crate) fn serves_logs(&self, peer: PeerId) -> bool {
+        self.counts(peer) && !self.answers[&peer].status.is_unchecked
+    }
+
     pub(crate) fn silent(&self) -> BTreeSet<PeerId> {
         self.situation.peers.iter().map(|peer| peer.id).filter(|it| !self.counts(*it)).collect()
     }

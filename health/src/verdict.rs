@@ -36,6 +36,8 @@ pub enum Cause {
         needed: Spread,
     },
     Gap(Gap),
+    /// The peers that are up cannot show that they have the whole log. It comes before [`Gap::LastWrites`].
+    EndInDoubt,
     /// More peers have failed since the census than its least safe block can spare.
     PastMargin,
     /// Its client gets no answers, and nothing else explains that.
@@ -142,8 +144,9 @@ impl Verdict {
         self.add(has_data && !is_current, Cause::Uncounted);
 
         let awaited: Vec<_> = census.awaited.iter().copied().filter(is_down).collect();
-        self.causes
-            .extend(census.gap.filter(|_| is_current || !awaited.is_empty()).map(Cause::Gap));
+        let gap = census.gap.filter(|_| is_current || !awaited.is_empty());
+        self.add(gap == Some(Gap::LastWrites) && volume.is_end_in_doubt(), Cause::EndInDoubt);
+        self.causes.extend(gap.map(Cause::Gap));
         let is_known_out = self.causes.iter().any(|it| it.state() == VolumeState::Unavailable);
         self.add(
             !is_known_out && situation.machines.without(census.margin, &failed).is_none(),
@@ -176,6 +179,7 @@ impl Cause {
             Self::Loss => VolumeState::Damaged,
             Self::NoMajority
             | Self::TooFewUp { .. }
+            | Self::EndInDoubt
             | Self::PastMargin
             | Self::Stalled
             | Self::FillFails => VolumeState::Unavailable,

@@ -386,6 +386,7 @@ impl State {
             Command::RecordFindings(all) => self.record_findings(all),
             Command::AcknowledgeLoss(volume) => self.acknowledge_loss(volume),
             Command::ReportStore(peer, report) => self.report_store(peer, report),
+            Command::CutLog(volume) => self.cut_log(volume),
             Command::ReportCutLog(volume, epoch) => self.report_cut_log(volume, epoch),
             Command::ReportStall(volume, epoch, is_stalled) => {
                 self.report_stall(volume, epoch, is_stalled)

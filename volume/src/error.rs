@@ -106,11 +106,10 @@ pub enum OpenError {
          'torusctl status'"
     )]
     TimedOut,
-    /// The copies that were read are damaged, torn or from an earlier state of their disk, and others may have more.
+    /// The copies that were read may be damaged, or are from an earlier state of their disk, and others may have more.
     #[error(
         "the last writes to volume {name:?} may be missing on the peers that answer; start {}, or \
-         give up what is lost for good, and these writes, with 'torusctl peer remove --force \
-         --lose-data'",
+         give up these writes with 'torusctl volume cut-log {name}'",
         list(.peers)
     )]
     EndUnknown { name: String, peers: Vec<PeerId> },

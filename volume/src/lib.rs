@@ -79,7 +79,7 @@ pub use options::{Aging, Options, Prepared, SnapshotHook};
 pub use planted::{InjectedBug, plant};
 pub use read::Content;
 pub use record::{Envelope, PAGE, StoredPage};
-pub use recovery::{LogNeeds, log_needs};
+pub use recovery::{LogNeeds, awaited_for_end, log_needs};
 pub use request::Info;
 pub use restore::{restore, rewind};
 pub use session::share;

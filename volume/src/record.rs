@@ -36,6 +36,7 @@
 //! extent of kind 1, and at most seven eighths of the size of its pages.
 
 mod clock;
+mod flaw;
 mod frame;
 
 use std::sync::OnceLock;
@@ -45,6 +46,7 @@ use torus_blockstore::field::{u16_at, u32_at, u64_at};
 use torus_blockstore::{BlockIndex, BlockRef, Epoch};
 
 pub(crate) use self::clock::{ClockRecord, Stamp};
+pub(crate) use self::flaw::has_one_wrong_byte;
 pub(crate) use self::frame::{FRAME_PAGES, Frame};
 use crate::planted::{InjectedBug, is_planted};
 
@@ -303,11 +305,7 @@ pub(crate) fn decode_header(
         return Err(RecordError::Malformed);
     }
     let bytes = &bytes[..length as usize];
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&bytes[..CRC]);
-    crc.update(&[0; 4]);
-    crc.update(&bytes[FIXED..]);
-    if crc.finalize() != u32_at(bytes, CRC) {
+    if header_crc(bytes) != u32_at(bytes, CRC) {
         return Err(RecordError::HeaderCrc);
     }
     let is_foreign = bytes[BLOCK..EPOCH] != block.encode() || u32_at(bytes, OFFSET) != offset;
@@ -344,6 +342,14 @@ pub(crate) fn decode_header(
     let clock =
         extents.is_empty().then(|| ClockRecord::decode(&bytes[FIXED..]).map(Box::new)).flatten();
     Ok(Header { place, length, extents, page_crcs, tags, frame, clock, pages: OnceLock::new() })
+}
+
+fn header_crc(header: &[u8]) -> u32 {
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&header[..CRC]);
+    crc.update(&[0; 4]);
+    crc.update(&header[FIXED..]);
+    crc.finalize()
 }
 
 /// Gives the header at the start of `bytes` the magic, the place and the CRC of the first record of `block`.

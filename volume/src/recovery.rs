@@ -5,26 +5,27 @@
 //! block have it on disk. So any one intact copy of each block has everything that was flushed, and
 //! the longest run of valid records among the copies is a prefix of what was written.
 //!
-//! A copy may also be damaged, and then its records seem to end too early. [`shows_end`] tells which
+//! A copy may also be damaged, and then its records seem to end too early. [`ending`] tells which
 //! copies prove that the log ends where their records end.
 
 use std::cmp::Reverse;
 
-use torus_blockstore::{
-    BlockIndex, BlockKind, BlockRef, BlockState, Epoch, INodeIndex, Placement, Seal,
-};
+use bytes::Bytes;
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, BlockState, Epoch, INodeIndex, Placement};
 use torus_metadata::{Volume, Window};
 
-use crate::record::{Header, UNIT, decode_header, resembles_record};
+use crate::record::{Header, decode_header};
 
 mod driver;
+mod ending;
+mod fetch;
 mod given_up;
 mod needs;
 mod pace;
 mod preload;
 
 pub(crate) use driver::{Recovered, Tail, recover};
-pub use needs::{LogNeeds, log_needs};
+pub use needs::{LogNeeds, awaited_for_end, log_needs};
 pub(crate) use preload::Preload;
 
 /// The previous block that the first record of the next block must name.
@@ -48,9 +49,11 @@ pub(crate) struct Chain {
 
 /// A peer's copy of a block.
 #[derive(Clone, Debug)]
-pub(crate) struct BlockCopy<'a> {
+pub(crate) struct BlockCopy {
     pub(crate) state: BlockState,
-    pub(crate) bytes: &'a [u8],
+    pub(crate) bytes: Bytes,
+    /// How much of an unsettled copy was synced, if its peer knows that.
+    pub(crate) synced: Option<u32>,
 }
 
 /// The valid records at the start of a block.
@@ -99,10 +102,10 @@ pub(crate) fn best_copy<'a, Key>(
     epoch: Epoch,
     chain: Chain,
     limit: u32,
-    copies: impl Iterator<Item = (Key, BlockCopy<'a>)>,
+    copies: impl Iterator<Item = (Key, &'a BlockCopy)>,
 ) -> Option<(Key, Records)> {
     copies
-        .map(|(which, copy)| (which, records_of(block, epoch, chain, limit, &copy)))
+        .map(|(which, copy)| (which, records_of(block, epoch, chain, limit, copy)))
         .filter(|(_, records)| !records.headers.is_empty())
         .min_by_key(|(_, records)| Reverse((records.sealed, records.length)))
 }
@@ -112,16 +115,16 @@ fn records_of(
     epoch: Epoch,
     chain: Chain,
     limit: u32,
-    copy: &BlockCopy<'_>,
+    copy: &BlockCopy,
 ) -> Records {
     let mut records = Records { headers: Vec::new(), length: 0, sealed: false };
     let (bytes, sealed) = match copy.state {
         BlockState::Sealed(seal) => match copy.bytes.get(..seal.length as usize) {
             Some(bytes) if crc32fast::hash(bytes) == seal.crc => (bytes, true),
             // The copy is damaged, but its intact records may still be the best available.
-            _ => (copy.bytes, false),
+            _ => (&copy.bytes[..], false),
         },
-        BlockState::Open { .. } | BlockState::Unsettled => (copy.bytes, false),
+        BlockState::Open { .. } | BlockState::Unsettled => (&copy.bytes[..], false),
     };
     let bytes = &bytes[..bytes.len().min(limit as usize)];
     let mut sequence = chain.sequence;
@@ -138,30 +141,6 @@ fn records_of(
     }
     records.sealed = sealed && records.length as usize == bytes.len();
     records
-}
-
-/// Whether nothing was flushed to this block after the first `length` bytes, which are valid records.
-/// `false` if something like a record follows: it is damaged, or a power loss has torn it.
-pub(crate) fn shows_end(block: BlockRef, epoch: Epoch, copy: &BlockCopy<'_>, length: u32) -> bool {
-    match copy.state {
-        BlockState::Open { .. } | BlockState::Sealed(_) => copy.bytes.len() == length as usize,
-        // The peer has lost its copy.
-        BlockState::Unsettled if copy.bytes.is_empty() => false,
-        // The rest of the slot may have data of blocks that used it before.
-        BlockState::Unsettled => (length..)
-            .step_by(UNIT as usize)
-            .take_while(|offset| (*offset as usize) < copy.bytes.len())
-            .all(|offset| !resembles_record(&copy.bytes[offset as usize..], block, epoch, offset)),
-    }
-}
-
-/// Whether a copy is certainly damaged. An unsettled one may only have been torn by a power loss.
-pub(crate) fn is_damaged(block: BlockRef, copy: &BlockCopy<'_>) -> bool {
-    match copy.state {
-        BlockState::Sealed(seal) => seal != Seal::of(copy.bytes),
-        BlockState::Open { .. } => whole_records(block, copy.bytes).is_none(),
-        BlockState::Unsettled => false,
-    }
 }
 
 /// The records of a complete block; `None` if any of them is damaged.

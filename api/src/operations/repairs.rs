@@ -7,7 +7,7 @@ use torus_client::name::by_id;
 use torus_client::records::peers::{LostBlock, ScrubRound, scrub_round};
 use torus_client::volumes::losses::{self, Repaired};
 use torus_client::{Failure, scrub};
-use torus_metadata::Privilege::{Operator, VolumeOperator};
+use torus_metadata::Privilege::{Operator, VolumeAdmin, VolumeOperator};
 
 use super::volumes::{OfVolume, VolumeChange};
 use crate::call::Call;
@@ -32,6 +32,10 @@ pub(super) fn all() -> Vec<Operation> {
             .like("volume repair")
             .needs(VolumeOperator)
             .begins(repair),
+        post("/volumes/{volume}/cut-log", "cut_log", "Give up last writes that are in doubt")
+            .like("volume cut-log")
+            .needs(VolumeAdmin)
+            .calls(cut_log),
         post(
             "/volumes/{volume}/acknowledge-loss",
             "acknowledge_loss",
@@ -138,6 +142,12 @@ impl Task for Repairing {
     async fn finish(&self, call: &Call) -> Result<Repaired, Failure> {
         losses::repair(&call.cluster, &call.cluster.volume(&self.volume).await?, call).await
     }
+}
+
+async fn cut_log(call: &Call, path: OfVolume, _: Empty) -> Result<VolumeChange, Failure> {
+    let (volume, ring) = (path.find(call).await?, call.cluster.ring().await?);
+    let has_changed = losses::cut_log(&call.cluster, &volume).await?;
+    Ok(VolumeChange::new(has_changed, volume, &ring, Vec::new()))
 }
 
 async fn acknowledge(call: &Call, path: OfVolume, _: Empty) -> Result<VolumeChange, Failure> {

@@ -52,9 +52,12 @@ fn of_refusal(refusal: &Refusal) -> Option<Code> {
         | ClassTooSmall { .. }
         | Refusal::CodeTooWide { .. }
         | Refusal::HomeLacksDisk { .. } => Code::Unsafe,
-        NoWriter { .. } | SeveralWriters | NoCheckpoint | NotFilled { .. } | Standby { .. } => {
-            Code::WrongState
-        }
+        NoWriter { .. }
+        | SeveralWriters
+        | NoCheckpoint
+        | NotFilled { .. }
+        | Standby { .. }
+        | Refusal::EndNotInDoubt { .. } => Code::WrongState,
         StaleEpoch { .. }
         | NotLocked { .. }
         | NoSuchSession

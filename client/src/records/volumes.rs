@@ -53,6 +53,9 @@ pub enum VolumeResult<'a> {
     KeyChanged {
         name: &'a str,
     },
+    LogCut {
+        name: &'a str,
+    },
     Acknowledged {
         name: &'a str,
     },

@@ -53,6 +53,7 @@ pub(crate) fn describe(cause: &Cause) -> String {
         Cause::Unsound => {
             "some blocks have only damaged copies, though their data can still be read"
         }
+        Cause::EndInDoubt => "the last writes may be missing on the peers that are up",
         Cause::Gap(Gap::LastWrites) => "no peer that is up has the last writes",
         Cause::Gap(Gap::Blocks | Gap::List) => "no peer that is up has a copy of some blocks",
         Cause::Gap(Gap::Pieces) => "the peers that are up have too few pieces of some blocks",

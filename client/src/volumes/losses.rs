@@ -9,6 +9,7 @@ use torus_metadata::{Command, FeatureLevel, Loss, LostRange, Volume};
 use crate::census::Inquiry;
 use crate::cluster::Cluster;
 use crate::metadata::{Metadata, names};
+use crate::name::by_id;
 use crate::observer::Observer;
 use crate::{Code, Failure};
 
@@ -131,6 +132,14 @@ pub async fn repair(
         return Err(Failure::new(Code::Conflict, message).with_hint(hint));
     }
     Ok(Repaired { name: now.name.clone(), fetched, left: describe(cluster, now, &metadata).await? })
+}
+
+/// Lets a volume open although the end of its log is in doubt, and records the loss. Returns whether that is new.
+pub async fn cut_log(cluster: &Cluster, volume: &Volume) -> Result<bool, Failure> {
+    cluster.require(FeatureLevel::CUT_LOG).await?;
+    cluster.execute(Command::CutLog(volume.id)).await?;
+    let cut_before = |volume: &Volume| volume.findings.as_ref().and_then(|it| it.cut_before);
+    Ok(cut_before(&cluster.volume(&by_id(volume)).await?) != cut_before(volume))
 }
 
 /// Ends the alarm until more is lost. Returns whether there was one.

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use torus_base::Setback;
 use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata::{
-    Census, ContentVersion, Findings, Head, Known, Peer, Presence, Revision, RingVersion,
-    SessionId, Volume, VolumeState, Window,
+    Census, ContentVersion, Findings, Head, Known, LogPosition, Peer, Presence, Revision,
+    RingVersion, SessionId, Volume, VolumeState, Window,
 };
 use torus_volume::BlockBits;
 
@@ -70,6 +70,7 @@ struct Content {
     windows: Vec<Window>,
     is_open: bool,
     is_acknowledged: bool,
+    cut_before: Option<LogPosition>,
     family: Vec<(VolumeId, ContentVersion)>,
 }
 
@@ -123,6 +124,7 @@ impl Agenda {
                 windows: volume.windows.clone(),
                 is_open: volume.lock.is_some(),
                 is_acknowledged: volume.loss().is_some_and(|loss| loss.is_acknowledged),
+                cut_before: volume.findings.as_ref().and_then(|it| it.cut_before),
                 family: family.map(|it| (it.id, it.content_version())).collect(),
             };
             let mut new = Entry {

@@ -9,7 +9,7 @@ use minicbor::{Decode, Encode};
 use torus_blockstore::PeerId;
 
 use super::loss::Loss;
-use super::{Revision, RingVersion};
+use super::{LogPosition, Revision, RingVersion};
 
 /// How a volume is; worse states come later. Programs use their names, so these never change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -45,6 +45,9 @@ pub struct Findings {
     /// The last state that was known, and when it began, in milliseconds since 1970. Readers derive the present one.
     #[n(2)]
     pub since: Option<(VolumeState, u64)>,
+    /// The end of the windows that the log had when an operator cut it. No census changes it.
+    #[n(3)]
+    pub cut_before: Option<LogPosition>,
 }
 
 /// The blocks that a volume needs, compared with those that the peers have.
@@ -79,6 +82,9 @@ pub struct Census {
     /// Whether a peer was given up that had a copy of the end of the log. Only a writer can replace that.
     #[n(9)]
     pub is_log_exposed: bool,
+    /// `Some(true)` if the peers that answer have the end of the log, but cannot show that it is complete.
+    #[n(10)]
+    pub is_end_in_doubt: Option<bool>,
 }
 
 /// Data can still be read without so many more hosts, whichever they are, or without so many disks.
@@ -165,11 +171,12 @@ impl Findings {
     /// These findings with what remains of the `former` ones.
     #[must_use]
     pub fn after(self, former: Option<&Self>) -> Self {
-        let Some(former) = former else { return self };
+        let Some(former) = former else { return Self { cut_before: None, ..self } };
         let is_new = |(state, _): &_| former.since.is_none_or(|(former, _)| former != *state);
         Self {
             loss: Loss::merge(former.loss.as_ref(), self.loss),
             since: self.since.filter(is_new).or(former.since),
+            cut_before: former.cut_before,
             ..self
         }
     }

@@ -78,6 +78,8 @@ impl FeatureLevel {
     pub const INTENT_LOG: Self = Self(10);
     /// Stores record how much of each open block was synced.
     pub const SYNCED_LENGTHS: Self = Self(11);
+    /// From this level on, the census says whether the end of a log is in doubt, and an operator can cut it.
+    pub const CUT_LOG: Self = Self(11);
 
     /// Checks that a cluster of this level can use what came with `needed`.
     ///
@@ -222,6 +224,12 @@ impl Command {
             Self::SetClusterName(_)
             | Self::SetMaintenance { .. }
             | Self::ExpireMaintenance { .. } => FeatureLevel(10),
+            Self::RecordFindings(all)
+                if all.iter().any(|(_, it)| it.census.is_end_in_doubt.is_some()) =>
+            {
+                FeatureLevel::CUT_LOG
+            }
+            Self::CutLog(_) => FeatureLevel::CUT_LOG,
             Self::RecordFindings(_)
             | Self::AcknowledgeLoss(_)
             | Self::ReportStore(..)

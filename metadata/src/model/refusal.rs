@@ -263,6 +263,15 @@ pub enum Refusal {
         #[n(1)]
         class: Option<DiskClass>,
     },
+    #[error(
+        "no cut of its log would help volume {name:?} to open; 'torusctl volume info {name}' \
+         shows its state"
+    )]
+    #[n(45)]
+    EndNotInDoubt {
+        #[n(0)]
+        name: String,
+    },
 }
 
 fn too_wide(

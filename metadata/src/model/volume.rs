@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{
-    BlockIndex, BlockSpec, Epoch, INodeIndex, Layout, PeerId, Placement, VolumeId,
+    BlockIndex, BlockRef, BlockSpec, Epoch, INodeIndex, Layout, PeerId, Placement, VolumeId,
 };
 use torus_dial::Name;
 use uuid::Uuid;
@@ -259,6 +259,17 @@ impl Volume {
 
     pub fn loss(&self) -> Option<&Loss> {
         self.findings.as_ref()?.loss.as_ref()
+    }
+
+    /// Whether the last census has found that a recovery would wait, and that a cut of the log would end that.
+    pub fn is_end_in_doubt(&self) -> bool {
+        self.census().is_some_and(|census| census.is_end_in_doubt == Some(true))
+    }
+
+    /// Whether an operator has accepted that the log may end too early in this block.
+    pub fn may_cut_log_in(&self, block: &BlockRef) -> bool {
+        let end = self.findings.as_ref().and_then(|findings| findings.cut_before);
+        end.is_some_and(|end| end.inode == block.inode && block.index < end.block)
     }
 
     /// The program that has the lock, or else one that shares the volume.

@@ -334,6 +334,7 @@ fn sender(command: &Command) -> Sender<'_> {
         | Command::ProtectSnapshot { is_protected: false, .. }
         | Command::RestoreSnapshot { .. }
         | Command::Rewind { .. }
+        | Command::CutLog(_)
         | Command::AskWriters { task: Task::Resize { discard: true, .. }, .. }
         | Command::AskSeveralWriters { .. }
         | Command::ChangeVolumeKey { .. } => Sender::With(Privilege::VolumeAdmin),

@@ -12,6 +12,7 @@ mod clones;
 mod compaction;
 mod compression;
 mod feeds;
+mod findings;
 mod generation;
 mod heads;
 mod healing;

@@ -45,6 +45,10 @@ const NOT_LISTED: &[(&str, &str)] = &[
     ("torusctl disk replace", NEEDS_SYSTEMD),
     ("torusctl kubernetes claims", "It prints a list of Kubernetes objects."),
     ("torusctl top", "It is interactive and prints no JSON; use `torusctl iostat`."),
+    (
+        "torusctl volume cut-log",
+        "It needs a damaged log. Its fields are those of `volume acknowledge-loss`.",
+    ),
 ];
 const NEEDS_SYSTEMD: &str = "Its output depends on the systemd services of the host.";
 

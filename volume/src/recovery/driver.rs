@@ -6,13 +6,15 @@ use bytes::Bytes;
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use torus_blockstore::{BlockRef, BlockState, Epoch, PeerId, PoolError, Seal};
+use torus_blockstore::{BlockRef, Epoch, PeerId, PoolError, Seal};
 use torus_metadata::{Head, Queries, SlowPeers, Volume};
 
+use super::ending::{is_damaged, is_end_known};
+use super::fetch::fetch;
 use super::given_up::{ROUNDS, Registered};
 use super::pace::Pace;
 use super::preload::{Preload, load_map};
-use super::{BlockCopy, Chain, LogBlock, Records, best_copy, is_damaged, log_blocks, shows_end};
+use super::{BlockCopy, Chain, LogBlock, Records, best_copy, log_blocks};
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
 use crate::log::{BlockContent, Timekeeper};
@@ -85,7 +87,7 @@ struct Located {
 }
 
 /// A peer's copy of a block, or `None` if it never had one.
-type Answer = Option<(BlockState, Bytes)>;
+type Answer = Option<BlockCopy>;
 type Copies = BTreeMap<PeerId, Answer>;
 
 /// Which peers were asked for the copies of a block.
@@ -300,7 +302,7 @@ impl Recovery<'_> {
         let copy =
             self.pace.ask_one(fenced, block.index.0 as usize, |peer| self.fetch(peer, block));
         match copy.await {
-            Some((_, Some((state, _)))) if state.seal().is_none() => {
+            Some((_, Some(copy))) if copy.state.seal().is_none() => {
                 (self.copies(located).await, Asked::All)
             }
             copy => (copy.into_iter().collect(), Asked::One),
@@ -323,7 +325,7 @@ impl Recovery<'_> {
     }
 
     async fn fetch(&self, peer: PeerId, block: BlockRef) -> Option<Answer> {
-        self.cluster.pool.fetch(peer, block).await.ok()
+        fetch(&*self.cluster.pool, peer, block).await.ok()
     }
 
     /// The best copy of a block on its fenced peers. `None` if they have no records that continue
@@ -340,8 +342,7 @@ impl Recovery<'_> {
         let epoch = self.volume.windows[log_block.window].epoch;
         let mut rounds = 0;
         loop {
-            let views =
-                copies.iter().filter_map(|(peer, copy)| Some((*peer, view(copy.as_ref()?))));
+            let views = copies.iter().filter_map(|(peer, copy)| Some((*peer, copy.as_ref()?)));
             let best = best_copy(block, epoch, chain, limit, views);
             let is_whole = |records: &Records| {
                 records.sealed
@@ -369,7 +370,7 @@ impl Recovery<'_> {
                     peers.extend(holders.map(|(peer, _)| *peer));
                 }
                 return Ok(best.and_then(|(peer, records)| {
-                    let (_, bytes) = copies.remove(&peer)??;
+                    let bytes = copies.remove(&peer)??.bytes;
                     Some(Found { block, peers, bytes, records })
                 }));
             }
@@ -418,11 +419,7 @@ impl Recovery<'_> {
     }
 
     /// The peers that have not answered yet and may have flushed records after the first `length`
-    /// bytes.
-    ///
-    /// One intact copy is enough to know the end. A damaged one cannot be distinguished from one that
-    /// a power loss has torn. But two are enough, as at most one of them is damaged. Those of peers that have
-    /// gone back in time prove nothing, and neither do those that are certainly damaged.
+    /// bytes. The copies of peers that have gone back in time prove nothing.
     async fn late_peers(
         &self,
         located: &Located,
@@ -433,24 +430,17 @@ impl Recovery<'_> {
         if copies.is_empty() {
             return Ok(located.peers.clone());
         }
-        let is_end = |copy: &&Answer| {
-            copy.as_ref().is_none_or(|copy| shows_end(located.block, epoch, &view(copy), length))
-        };
+        let block = located.block;
         let Some(forgetful) = self.forgetful(located).await else {
             return Ok(located.peers.clone());
         };
         let reliable = copies.iter().filter(|(peer, _)| !forgetful.contains(peer));
-        let reliable: Vec<_> = reliable.map(|(_, copy)| copy).collect();
-        let damaged = reliable
-            .iter()
-            .copied()
-            .flatten()
-            .filter(|copy| is_damaged(located.block, &view(copy)))
-            .count();
-        if reliable.len() - damaged >= 2
-            || reliable.iter().any(is_end)
-            || is_planted(InjectedBug::LogEnd)
-        {
+        let reliable: Vec<_> = reliable.map(|(_, copy)| copy.as_ref()).collect();
+        if is_end_known(block, epoch, &reliable, length) {
+            return Ok(Vec::new());
+        }
+        if self.may_cut(block).await {
+            tracing::warn!(%block, length, "the end of the log is in doubt, and an operator has cut it");
             return Ok(Vec::new());
         }
         let given_up = Registered::query(self.cluster, self.volume).await.given_up;
@@ -459,13 +449,29 @@ impl Recovery<'_> {
         if late.is_empty() && reliable.is_empty() {
             self.accept_past()?;
         } else if late.is_empty() {
-            let block = located.block;
             tracing::warn!(%block, length, "the log ends with an unreadable record, and there is no other copy");
-            if damaged > 0 {
+            if reliable.iter().flatten().any(|copy| is_damaged(block, copy)) {
                 in_time(self.deadline, self.cluster.report_cut_log()).await?;
             }
+        } else {
+            self.report_damage(block, copies);
         }
         Ok(late)
+    }
+
+    /// Asks the metadata, because the operator may decide while this recovery waits.
+    async fn may_cut(&self, block: BlockRef) -> bool {
+        let now = self.cluster.view.service().volume_by_id(self.volume.id).await;
+        now.ok().flatten().is_some_and(|(_, volume)| volume.may_cut_log_in(&block))
+    }
+
+    /// The census reads no sealed copy that its peer takes for sound, so it would not show why the recovery waits.
+    fn report_damage(&self, block: BlockRef, copies: &Copies) {
+        for (peer, copy) in copies {
+            if copy.as_ref().is_some_and(|it| it.state.seal().is_some() && is_damaged(block, it)) {
+                self.cluster.pool.report_corrupt(*peer, block);
+            }
+        }
     }
 
     /// Lets the log end as peers have it that have gone back in time. Maintenance must not: the newer disks may still return.
@@ -519,10 +525,6 @@ impl Recovery<'_> {
         tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
     }
-}
-
-fn view((state, bytes): &(BlockState, Bytes)) -> BlockCopy<'_> {
-    BlockCopy { state: *state, bytes }
 }
 
 /// Adds a complete block to the map and returns its seal.

@@ -1,11 +1,14 @@
-//! What the next recovery of a volume needs, for those who want to stop or remove peers.
+//! What the next recovery of a volume needs, for the census and for those who want to stop or remove peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use torus_blockstore::{BlockRef, PeerId, PoolError};
-use torus_metadata::{Queries, Volume};
+use futures::future::try_join_all;
+use torus_blockstore::{BlockPool, BlockRef, PeerId, PoolError};
+use torus_metadata::{Peer, Queries, Volume};
 
-use super::log_blocks;
+use super::ending::is_end_known;
+use super::fetch::fetch;
+use super::{Chain, best_copy, log_blocks};
 use crate::Services;
 
 /// What a recovery needs besides the newest checkpoint.
@@ -50,4 +53,44 @@ pub async fn log_needs(services: &Services, volume: &Volume) -> Result<LogNeeds,
         }
     }
     Ok(needs)
+}
+
+/// The peers that a recovery would wait for, because the copies on the others leave the end of the log in doubt.
+///
+/// `open` are those of the [open blocks](LogNeeds::open) that no peer is known to have sealed and intact, each with its
+/// peers that were not given up. It reads them from those that `answer` until the log ends.
+///
+/// # Errors
+/// One of these peers does not answer.
+pub async fn awaited_for_end(
+    pool: &dyn BlockPool,
+    volume: &Volume,
+    open: Vec<(BlockRef, Vec<&Peer>)>,
+    answers: impl Fn(PeerId) -> bool,
+) -> Result<Vec<PeerId>, PoolError> {
+    let mut last = None;
+    for (block, peers) in open {
+        let (up, down): (Vec<_>, Vec<_>) = peers.into_iter().partition(|peer| answers(peer.id));
+        let window = volume.windows.iter().find(|window| {
+            let indexes = window.first.0..window.first.0 + window.count;
+            window.inode == block.inode && indexes.contains(&block.index.0)
+        });
+        let Some(window) = window.filter(|_| !up.is_empty()) else { break };
+        let chain = match last {
+            Some((next, chain)) if next == block.index.0 => chain,
+            _ => Chain::at(block.index),
+        };
+        let copies = try_join_all(up.iter().map(|peer| fetch(pool, peer.id, block))).await?;
+        let found = copies.iter().flatten().enumerate();
+        let records = best_copy(block, window.epoch, chain, u32::MAX, found).map(|(_, it)| it);
+        let reliable = up.iter().zip(&copies).filter(|(peer, _)| !peer.may_have_forgotten(window));
+        let reliable: Vec<_> = reliable.map(|(_, copy)| copy.as_ref()).collect();
+        let length = records.as_ref().map_or(0, |records| records.length);
+        if !down.is_empty() && !is_end_known(block, window.epoch, &reliable, length) {
+            return Ok(down.iter().map(|peer| peer.id).collect());
+        }
+        let Some(records) = records else { break };
+        last = Some((block.index.0 + 1, chain.after(block.index, &records)));
+    }
+    Ok(Vec::new())
 }

@@ -1,5 +1,6 @@
 //! Tests which blocks recovery reads, and which copy of a block it uses.
 
+use super::ending::{is_damaged, is_end_known};
 use super::*;
 use bytes::Bytes;
 use expect_test::{Expect, expect};
@@ -89,8 +90,8 @@ fn records(index: u64, first: u64, count: u64, previous: Option<(u64, u32)>) -> 
 
 #[track_caller]
 fn check_best(chain: Chain, limit: u32, copies: &[(BlockState, Vec<u8>)], expected: Expect) {
-    let views = copies.iter().map(|(state, bytes)| BlockCopy { state: *state, bytes });
-    let best = best_copy(block(1), Epoch(1), chain, limit, views.enumerate());
+    let copies: Vec<_> = copies.iter().map(|(state, bytes)| copy(*state, bytes, None)).collect();
+    let best = best_copy(block(1), Epoch(1), chain, limit, copies.iter().enumerate());
     let output = best.map_or("none".to_owned(), |(which, found)| {
         let sealed = if found.sealed { " sealed" } else { "" };
         format!("copy {which}: {} records, {} bytes{sealed}", found.headers.len(), found.length)
@@ -129,28 +130,100 @@ fn records_that_do_not_continue_the_chain_are_ignored() {
     check_best(CHAIN, u32::MAX, &[(BlockState::Unsettled, garbage)], expect!["none"]);
 }
 
+fn copy(state: BlockState, bytes: &[u8], synced: Option<u32>) -> BlockCopy {
+    BlockCopy { state, bytes: Bytes::copy_from_slice(bytes), synced }
+}
+
+/// Whether these copies of block 1 show the end of the log.
+fn show_end(copies: &[&BlockCopy]) -> bool {
+    let best = best_copy(block(1), Epoch(1), CHAIN, u32::MAX, copies.iter().copied().enumerate());
+    let copies: Vec<_> = copies.iter().copied().map(Some).collect();
+    is_end_known(block(1), Epoch(1), &copies, best.map_or(0, |(_, records)| records.length))
+}
+
+fn unsettled_shows_end(bytes: &[u8], synced: Option<u32>) -> bool {
+    show_end(&[&copy(BlockState::Unsettled, bytes, synced)])
+}
+
+/// Three records, which end at 4608, 9216 and 13824, and unused space.
+fn slot() -> Vec<u8> {
+    [records(1, 2, 3, Some((0, 4608))), vec![0; 4096]].concat()
+}
+
 #[test]
-fn only_an_intact_copy_shows_the_end_of_the_log() {
-    let whole = records(1, 2, 3, Some((0, 4608)));
-    let shows = |state, bytes: &[u8], length| {
-        shows_end(block(1), Epoch(1), &BlockCopy { state, bytes }, length)
-    };
-    let unsettled = |bytes: &[u8], length| shows(BlockState::Unsettled, bytes, length);
-    let open = BlockState::Open { length: 13824 };
-    assert!(shows(open, &whole, 13824) && !shows(open, &whole, 9216));
+fn without_a_synced_length_only_an_intact_copy_shows_the_end_of_the_log() {
+    let whole = &slot()[..13824];
+    assert!(show_end(&[&copy(BlockState::Open { length: 13824 }, whole, None)]));
+    assert!(!show_end(&[&copy(BlockState::Open { length: 17920 }, &slot(), None)]));
     // After the end, a slot has zeros or the records of other blocks.
-    let used_before = [&whole[..], &records(7, 2, 3, None)].concat();
-    let padded = [&whole[..], &[0; 4096]].concat();
-    assert!(unsettled(&used_before, 13824) && unsettled(&padded, 13824));
+    let used_before = [whole, &records(7, 2, 3, None)].concat();
+    assert!(unsettled_shows_end(&used_before, None) && unsettled_shows_end(&slot(), None));
     // A single damaged bit anywhere in the last record.
     for at in 9216..13824 {
-        let mut damaged = padded.clone();
+        let mut damaged = slot();
         damaged[at] ^= 1;
-        assert!(!unsettled(&damaged, 9216), "byte {at}");
+        assert!(!unsettled_shows_end(&damaged, None), "byte {at}");
     }
     // The second record was lost, but not the third.
-    let mut torn = padded.clone();
+    let mut torn = slot();
     torn[4608..9216].fill(0);
-    assert!(!unsettled(&torn, 4608));
-    assert!(!unsettled(&[], 0), "the peer has lost its copy");
+    assert!(!unsettled_shows_end(&torn, None));
+    assert!(!unsettled_shows_end(&[], None), "the peer has lost its copy");
+}
+
+#[test]
+fn any_tear_after_the_synced_length_ends_the_log() {
+    // The records of the former block differ from the new ones only in its index and their pages.
+    for former in [vec![0; 13824], records(7, 12, 3, Some((6, 4608)))] {
+        for lost_sectors in 0..1 << 9 {
+            let mut torn = slot();
+            for sector in (0..9).filter(|sector| lost_sectors >> sector & 1 == 1) {
+                let range = 4608 + sector * 512..4608 + (sector + 1) * 512;
+                torn[range.clone()].copy_from_slice(&former[range]);
+            }
+            assert!(unsettled_shows_end(&torn, Some(4608)), "sectors {lost_sectors:b}");
+        }
+    }
+}
+
+#[test]
+fn the_tear_of_a_nearly_empty_page_is_not_taken_for_rot() {
+    let mut page = vec![0; PAGE as usize];
+    page[700] = 1;
+    let previous = Some((BlockIndex(0), 4608));
+    let place = Place { block: block(1), epoch: Epoch(1), sequence: 2, offset: 0, previous };
+    let extent = RecordExtent { page: 0, count: 1, kind: ExtentKind::Data };
+    let header = encode_header(&place, &[extent], &[crc32fast::hash(&page)], &[]);
+    assert!(unsettled_shows_end(&[&header[..], &[0; PAGE as usize]].concat(), Some(0)));
+}
+
+#[test]
+fn rot_before_the_synced_length_never_ends_the_log() {
+    for sector in 0..27 {
+        for filler in [0, 0xa5] {
+            let mut bytes = slot();
+            bytes[sector * 512..][..512].fill(filler);
+            let rotten = copy(BlockState::Unsettled, &bytes, Some(13824));
+            assert!(is_damaged(block(1), &rotten), "sector {sector}");
+            assert!(!show_end(&[&rotten]) && !show_end(&[&rotten, &rotten]), "sector {sector}");
+        }
+    }
+}
+
+#[test]
+fn a_wrong_byte_leaves_the_end_in_doubt_even_if_the_synced_length_lags() {
+    for at in (9216..9728).chain((9728..13824).step_by(13)) {
+        let mut bytes = slot();
+        bytes[at] ^= [0x01, 0x80, 0xff][at % 3];
+        let doubtful = copy(BlockState::Unsettled, &bytes, Some(9216));
+        assert!(!show_end(&[&doubtful]), "byte {at}");
+        assert!(!is_damaged(block(1), &doubtful) && show_end(&[&doubtful, &doubtful]));
+    }
+}
+
+#[test]
+fn an_intact_copy_that_follows_a_torn_block_ends_the_log() {
+    let after_more = records(1, 3, 3, Some((0, 9216)));
+    assert!(unsettled_shows_end(&after_more, Some(13824)));
+    assert!(show_end(&[&copy(BlockState::Open { length: 13824 }, &after_more, None)]));
 }

@@ -111,6 +111,12 @@ pub(crate) enum VolumeCommand {
         #[arg(value_name = "VOLUME")]
         name: String,
     },
+    /// Let a volume open without the peer that it waits for, if its last writes may be missing on the others. These
+    /// writes are lost, even if they were flushed. The peer stays in the cluster.
+    CutLog {
+        #[arg(value_name = "VOLUME")]
+        name: String,
+    },
     /// End the alarm about the data that a volume has lost. Reads of it still fail until it is overwritten.
     AcknowledgeLoss {
         #[arg(value_name = "VOLUME")]

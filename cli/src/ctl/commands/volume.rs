@@ -32,6 +32,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::List(filter) => show::list(cluster, filter).await,
         VolumeCommand::Info { name } => show::info(cluster, name).await,
         VolumeCommand::Repair { name } => losses::repair(cluster, name).await,
+        VolumeCommand::CutLog { name } => losses::cut_log(cluster, name).await,
         VolumeCommand::AcknowledgeLoss { name } => losses::acknowledge(cluster, name).await,
         VolumeCommand::Evict { name } => evict(cluster, name).await,
         VolumeCommand::Delete { names, force, now, when_unused, batch, missing } => {

@@ -81,6 +81,7 @@ fn code(store: &Store, cause: &Cause, verdict: &Verdict) -> Option<ProblemCode> 
         Cause::TooFewUp { .. } | Cause::Gap(Gap::Pieces) => ProblemCode::PeersLost,
         Cause::Gap(Gap::IntactCopy) => ProblemCode::DataDamaged,
         Cause::Gap(Gap::LastWrites | Gap::Blocks | Gap::List)
+        | Cause::EndInDoubt
         | Cause::PastMargin
         | Cause::FillFails
         | Cause::Stalled => ProblemCode::VolumeUnavailable,
@@ -119,6 +120,7 @@ fn subject(cause: &Cause, volume: &Volume) -> String {
         }
         Cause::FillFails => "restores".to_owned(),
         Cause::Stalled => format!("the client of {}", volume.name),
+        Cause::EndInDoubt => "last writes".to_owned(),
         Cause::Unsound => "damaged copies".to_owned(),
         _ => "blocks".to_owned(),
     }
@@ -168,6 +170,10 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
              full, or a host"
                 .to_owned()
         }
+        Cause::EndInDoubt if !awaited.is_empty() => format!(
+            "{}, or give up these writes with 'torusctl volume cut-log {name}'",
+            return_of(store, &awaited)
+        ),
         _ if !awaited.is_empty() && cause.stops_work() => return_of(store, &awaited),
         Cause::TooFewUp { .. } if !home.is_empty() => format!("start or add a peer{home}"),
         Cause::TooFewUp { class: Some(_), .. } => {

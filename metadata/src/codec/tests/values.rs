@@ -452,6 +452,7 @@ fn csi_commands() -> impl Strategy<Value = Command> {
             Command::MoveHomes(RingVersion(size), [(volume, None)].into()),
             Command::RecordFindings(vec![(volume, findings(size))]),
             Command::AcknowledgeLoss(volume),
+            Command::CutLog(volume),
             Command::AgeHistory { elapsed_ms: size, now: 7 },
             Command::ShortenHistory(volume, Shortening::PointsFrom(snapshot)),
             Command::Rewind { volumes: vec![(volume, epoch, Past::Second(size))], now: 7 },

@@ -59,6 +59,7 @@ pub(super) fn describe(state: &State, command: &Command, user: Option<&User>) ->
             let names: Vec<_> = all.iter().map(|(volume, _)| name(volume)).collect();
             format!("update the lost ranges of volume {}", names.join(", "))
         }
+        Command::CutLog(volume) => format!("cut the log of volume {}", name(volume)),
         Command::AcknowledgeLoss(volume) => {
             format!("acknowledge the loss in volume {}", name(volume))
         }

@@ -1,4 +1,4 @@
-//! `torusctl volume repair` and `acknowledge-loss`, and the list of lost ranges.
+//! `torusctl volume repair`, `cut-log` and `acknowledge-loss`, and the list of lost ranges.
 
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
@@ -48,6 +48,19 @@ fn advice(name: &str, left: &LossRecord) -> String {
     ];
     let text: String = lines.iter().filter(|line| line.0).map(|line| line.1).collect();
     format!("{text}; to go on without the data, run 'torusctl volume acknowledge-loss {name}'\n")
+}
+
+pub(super) async fn cut_log(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
+    let volume = cluster.volume(name).await?;
+    let (name, has_changed) = (&volume.name, losses::cut_log(cluster, &volume).await?);
+    let text = match has_changed {
+        true => format!(
+            "Volume {name} now opens with the writes that the peers that are up have. Check its data, and \
+             then run 'torusctl volume acknowledge-loss {name}'.\n"
+        ),
+        false => format!("The log of volume {name} is already cut.\n"),
+    };
+    Ok(Report::new(text, VolumeResult::LogCut { name }).with_changed(has_changed))
 }
 
 pub(super) async fn acknowledge(cluster: &Cluster, name: &str) -> Result<Report, Failure> {

@@ -1,11 +1,11 @@
 //! The evidence about a volume, with every field set.
 
-use torus_blockstore::{PeerId, VolumeId};
+use torus_blockstore::{BlockIndex, INodeIndex, PeerId, VolumeId};
 use uuid::Uuid;
 
 use crate::model::{
-    Census, Findings, Gap, Loss, LostLog, LostPart, LostRange, Margin, Revision, RingVersion,
-    SnapshotId, StoreReport, VolumeState,
+    Census, Findings, Gap, LogPosition, Loss, LostLog, LostPart, LostRange, Margin, Revision,
+    RingVersion, SnapshotId, StoreReport, VolumeState,
 };
 
 pub(super) const STORE: StoreReport = StoreReport { is_full: true, damage: 7 };
@@ -28,8 +28,10 @@ pub(super) fn findings(number: u64) -> Findings {
             lost: number,
             remains,
             is_log_exposed: true,
+            is_end_in_doubt: Some(true),
         },
         loss: Some(Loss { blocks: 6, parts, log: Some(LostLog::Cut), is_acknowledged: true }),
         since: Some((VolumeState::Damaged, number)),
+        cut_before: Some(LogPosition { inode: INodeIndex(8), block: BlockIndex(9), offset: 0 }),
     }
 }
