@@ -2,6 +2,7 @@
 //! writes. Then any other host may die.
 
 mod past;
+mod torn;
 
 use std::process::Command;
 use std::time::Duration;

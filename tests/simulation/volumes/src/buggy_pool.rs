@@ -126,6 +126,14 @@ impl BlockPool for BuggyPool {
         self.inner.fetch(peer, block)
     }
 
+    fn synced_length(&self, peer: PeerId, block: BlockRef) -> PoolFuture<Option<u32>> {
+        match self.mutation {
+            Mutation::SyncedLengthUnknown => Box::pin(async { Ok(None) }),
+            Mutation::NothingSynced => Box::pin(async { Ok(Some(0)) }),
+            _ => self.inner.synced_length(peer, block),
+        }
+    }
+
     fn fence(
         &self,
         peer: PeerId,

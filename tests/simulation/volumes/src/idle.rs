@@ -48,13 +48,7 @@ pub(crate) async fn check_returns(cluster: &Arc<Cluster>, volume: &Tracked) -> R
         host.iter().for_each(|node| _ = node.start(&cluster.nodes));
         sleep(NOTICED).await;
     }
-    let returned = Instant::now();
-    while !are_copies_complete(cluster).await {
-        if returned.elapsed() > COPIES_LIMIT {
-            return Err("not all copies are made after restarts under an idle writer".to_owned());
-        }
-        sleep(Duration::from_secs(1)).await;
-    }
+    wait_for_all_copies(cluster).await?;
     check_log_settles(cluster, tracked).await?;
     context.trace.sometimes("nodes were restarted under an idle writer");
 
@@ -69,6 +63,18 @@ pub(crate) async fn check_returns(cluster: &Arc<Cluster>, volume: &Tracked) -> R
     context.trace.sometimes("a volume was opened after any node was lost");
     of(&lost).iter().for_each(|node| _ = node.start(&cluster.nodes));
     volume.close().await.map_err(|error| super::chain(&error))
+}
+
+/// Peers may have further copies, as long as a volume has an open log.
+pub(crate) async fn wait_for_all_copies(cluster: &Cluster) -> Result<(), String> {
+    let returned = Instant::now();
+    while !are_copies_complete(cluster).await {
+        if returned.elapsed() > COPIES_LIMIT {
+            return Err("not all copies are made after nodes have returned".to_owned());
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
 }
 
 /// With all nodes back, the log of an idle writer uses them all, and then stays where it is.
@@ -106,7 +112,7 @@ pub(crate) fn is_intact(cluster: &Cluster) -> bool {
 }
 
 /// The nodes of the zone of `node` if the other zones of the ring have enough hosts of each class for writes, else those of its host.
-async fn choose_loss(cluster: &Cluster, node: usize) -> Vec<usize> {
+pub(crate) async fn choose_loss(cluster: &Cluster, node: usize) -> Vec<usize> {
     let (swarm, left) = (&cluster.context.swarm, cluster.left());
     let zone = swarm.layout.together(node, &left, true);
     let members = cluster.present_ring().await.into_iter().flat_map(|ring| ring.members);

@@ -45,6 +45,7 @@ mod node;
 mod oracle;
 mod past;
 mod peers;
+mod power;
 mod restores;
 mod run;
 mod snapshots;

@@ -112,6 +112,10 @@ pub enum Mutation {
     KeptBlockCompacted,
     /// M65: a recovery writes the end of the log again without its times.
     TailWithoutTimes,
+    /// M66: recovery does not learn how much of a copy was synced.
+    SyncedLengthUnknown,
+    /// M67: recovery learns that nothing of a copy was synced.
+    NothingSynced,
 }
 
 impl Mutation {
@@ -205,6 +209,8 @@ impl PlantedBug for Mutation {
         Self::KeptBlockFreed,
         Self::KeptBlockCompacted,
         Self::TailWithoutTimes,
+        Self::SyncedLengthUnknown,
+        Self::NothingSynced,
     ];
 
     fn name(self) -> &'static str {
@@ -253,6 +259,8 @@ impl PlantedBug for Mutation {
             Self::KeptBlockFreed => "M63",
             Self::KeptBlockCompacted => "M64",
             Self::TailWithoutTimes => "M65",
+            Self::SyncedLengthUnknown => "M66",
+            Self::NothingSynced => "M67",
         }
     }
 

@@ -152,18 +152,18 @@ async fn all_hosts(writer: Writer<'_>) -> Result<Writer<'_>, String> {
 }
 
 /// A client with its volume.
-struct Writer<'a> {
-    cluster: &'a Arc<Cluster>,
-    volume: &'a Tracked,
-    chance: &'a Chance,
-    client: Client,
-    open: Volume,
+pub(crate) struct Writer<'a> {
+    pub(crate) cluster: &'a Arc<Cluster>,
+    pub(crate) volume: &'a Tracked,
+    pub(crate) chance: &'a Chance,
+    pub(crate) client: Client,
+    pub(crate) open: Volume,
     generation: Arc<Mutex<Generation>>,
 }
 
 impl<'a> Writer<'a> {
     /// Opens the volume, and checks its content.
-    async fn open(
+    pub(crate) async fn open(
         cluster: &'a Arc<Cluster>,
         volume: &'a Tracked,
         host: u32,
@@ -183,7 +183,7 @@ impl<'a> Writer<'a> {
         next.map_err(|what| format!("after hosts went back in time: {what}"))
     }
 
-    async fn flush_some(&self) -> Result<(), String> {
+    pub(crate) async fn flush_some(&self) -> Result<(), String> {
         write_and_flush(&self.open, &self.volume.name, &self.generation, self.chance).await
     }
 

@@ -25,6 +25,7 @@ use super::mutation::Mutation;
 use super::nemesis::Nemesis;
 use super::oracle::History;
 use super::past;
+use super::power;
 use super::restores;
 use super::snapshots;
 use super::swarm::Swarm;
@@ -169,6 +170,7 @@ async fn converge(cluster: &Arc<Cluster>) -> Result<(), String> {
         snapshots::check_all(cluster, &volume).await?;
         restores::restore_again(cluster, &volume).await?;
         idle::check_returns(cluster, &volume).await?;
+        power::check_cuts(cluster, &volume).await?;
         compaction::abandon(cluster, &volume).await;
         check::check_space(cluster, &volume).await?;
         restores::check_branch(cluster, &volume).await?;

@@ -49,7 +49,13 @@ fn a_seed_gives_the_same_run_in_every_process() {
 fn injected_bugs_are_found() {
     // Only those that are found quickly; `simulate --mutate all` injects all of them. The slowest takes 70 seeds on average,
     // and other seeds after each change of what the volume does.
-    for mutation in [Mutation::FuaIgnored, Mutation::HeadNotDurable, Mutation::AnyCopy] {
+    for mutation in [
+        Mutation::FuaIgnored,
+        Mutation::HeadNotDurable,
+        Mutation::AnyCopy,
+        Mutation::SyncedLengthUnknown,
+        Mutation::NothingSynced,
+    ] {
         let batch = SIMULATION.run_batch(1, Limit::Seeds(1000), Some(mutation), |_| {});
         assert!(!batch.failures.is_empty(), "{} was not found", mutation.name());
     }
