@@ -31,6 +31,6 @@ impl Roster {
     /// Durable on return.
     pub(crate) fn write(&self, addresses: &[String]) -> io::Result<()> {
         let bytes = small_file::encode(MAGIC, addresses.join("\n").as_bytes());
-        small_file::replace(&self.0, &bytes).map(drop)
+        small_file::replace(&self.0, &bytes)
     }
 }

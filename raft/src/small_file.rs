@@ -37,15 +37,14 @@ fn decode<'a>(magic: &[u8; 8], bytes: &'a [u8]) -> Option<&'a [u8]> {
     (*checksum == crc32fast::hash(summed).to_le_bytes()).then_some(content)
 }
 
-/// Replaces the file at `path` atomically; durable on return. Returns it, open for writing.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<File> {
+/// Replaces the file at `path` atomically; durable on return.
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(new, path)?;
-    sync_parent(path)?;
-    Ok(file)
+    sync_parent(path)
 }
 
 /// Makes the name of `path` durable.

@@ -22,7 +22,7 @@ pub(super) struct Upkeep {
     log: LogStore,
     snapshots: Arc<SnapshotStore>,
     roster: Roster,
-    /// What was last written to the roster.
+    /// What the roster should have.
     addresses: Option<Vec<String>>,
     misses: u32,
 }
@@ -48,6 +48,10 @@ impl Upkeep {
     }
 
     fn pass(&mut self, addresses: Option<Vec<String>>) -> io::Result<()> {
+        if self.addresses.is_none() {
+            // One that cannot be read is written again.
+            self.addresses = self.roster.read().ok().flatten();
+        }
         if addresses.is_some() && addresses != self.addresses {
             self.addresses = addresses;
             self.write_roster();

@@ -49,9 +49,8 @@ impl Acknowledged {
     }
 
     /// Replaces the file; durable on return.
-    pub(super) fn store(self, dir: &Path) -> io::Result<AcknowledgedFile> {
-        let file = small_file::replace(&dir.join(NAME), &self.encode())?;
-        Ok(AcknowledgedFile { file, written: Mutex::new(self), synced: Mutex::new(self) })
+    pub(super) fn store(self, dir: &Path) -> io::Result<()> {
+        small_file::replace(&dir.join(NAME), &self.encode())
     }
 
     fn encode(self) -> Vec<u8> {
@@ -68,6 +67,18 @@ pub(super) struct AcknowledgedFile {
 }
 
 impl AcknowledgedFile {
+    /// Creates the file if it is missing or damaged.
+    pub(super) fn open(dir: &Path) -> io::Result<Self> {
+        let found = Acknowledged::read(dir)?;
+        let nothing = Acknowledged::default();
+        if found.is_none() {
+            nothing.store(dir)?;
+        }
+        let file = File::options().write(true).open(dir.join(NAME))?;
+        // A process that was killed may not have synced it.
+        Ok(Self { file, written: Mutex::new(found.unwrap_or(nothing)), synced: Mutex::new(nothing) })
+    }
+
     pub(super) fn get(&self) -> Acknowledged {
         *self.written.lock()
     }
@@ -100,7 +111,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let manifest = ManifestEnd { number: 5, len: 0x0201 };
         let example = Acknowledged { sequence: 7, manifest };
-        let file = Acknowledged::default().store(dir.path()).unwrap();
+        let file = AcknowledgedFile::open(dir.path()).unwrap();
         file.update(|now| *now = example).unwrap();
         #[rustfmt::skip]
         let content = [

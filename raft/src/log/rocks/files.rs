@@ -101,5 +101,5 @@ impl Files {
 
 pub(super) fn set_current(dir: &Path, manifest: u64) -> io::Result<()> {
     let line = format!("{}\n", Name::Manifest(manifest));
-    small_file::replace(&dir.join(CURRENT), line.as_bytes()).map(drop)
+    small_file::replace(&dir.join(CURRENT), line.as_bytes())
 }

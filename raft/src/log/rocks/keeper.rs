@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use torus_rocksdb::DB;
 
-use super::acknowledged::{self, Acknowledged, AcknowledgedFile, ManifestEnd};
+use super::acknowledged::{self, AcknowledgedFile, ManifestEnd};
 use super::files::{Files, Name};
 use super::framing::intact_len;
 use super::options::with_kind;
@@ -18,7 +18,7 @@ use crate::small_file::{if_present, sync_parent};
 
 pub(super) struct Keeper {
     pub(super) dir: PathBuf,
-    /// RocksDB has a lock too, but takes it only after the record was replaced.
+    /// RocksDB has a lock too, but takes it only after the record was opened.
     _lock: File,
     acknowledged: AcknowledgedFile,
     /// The files that RocksDB needs.
@@ -36,7 +36,7 @@ impl Keeper {
     pub(super) fn new(dir: &Path) -> io::Result<Self> {
         let lock = File::open(dir)?;
         lock.try_lock()?;
-        let acknowledged = Acknowledged::read(dir)?.unwrap_or_default().store(dir)?;
+        let acknowledged = AcknowledgedFile::open(dir)?;
         Ok(Self { dir: dir.to_owned(), _lock: lock, acknowledged, seen: Mutex::default() })
     }
 
