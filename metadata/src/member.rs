@@ -197,7 +197,6 @@ impl Member {
     }
 
     async fn open(options: MemberOptions, tuning: Tuning) -> Result<Self, StartError> {
-        let failed = |source| StartError::Raft { dir: options.dir.clone(), source };
         let (requests, receiver) = mpsc::channel(16);
         let core = Arc::new(Core::new(options.clone(), tuning, requests));
         let mut damage = None;
@@ -213,7 +212,7 @@ impl Member {
                 core.set_running();
             }
             Ok(None) => {}
-            Err(error) => damage = Some(Damage::of(&core, error).map_err(failed)?),
+            Err(error) => damage = Some(Damage::of(&core, error)?),
         }
         let targets = core.targets();
         if core.node().is_none() && !targets.is_empty() {

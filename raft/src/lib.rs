@@ -47,6 +47,7 @@ pub use node::{Position, RaftNode, RecoveredState};
 pub use options::{Options, Timing};
 #[cfg(feature = "planted")]
 pub use planted::IGNORES_FORKS;
+pub use roster::Roster;
 pub use status::{Leadership, Status};
 pub use storage::{Change, DiskLatency, Entries, Records, Storage};
 pub use torus_dial::{MEMBER, PeekedStream};

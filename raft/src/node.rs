@@ -77,6 +77,7 @@ pub struct RaftNode {
     caution: Arc<Caution>,
     digests: Digests,
     undecided: watch::Receiver<Vec<u64>>,
+    file_error: watch::Receiver<Option<String>>,
     space: Arc<Space>,
     leadership: watch::Receiver<Leadership>,
     failure: watch::Receiver<Option<Failure>>,
@@ -103,7 +104,7 @@ impl RaftNode {
     pub fn peek(storage: &dyn Storage, dir: &Path) -> Result<Option<Peeked>, Error> {
         let found = Database::peek(storage, &log_dir(dir))?;
         let was_member =
-            || Roster::of(dir).exists() || !SnapshotStore::is_pristine(&snapshot_dir(dir));
+            || Roster::path(dir).exists() || !SnapshotStore::is_pristine(&snapshot_dir(dir));
         if found.is_none() && was_member() {
             return Err(Error::LogMissing { dir: log_dir(dir) });
         }
@@ -199,6 +200,11 @@ impl RaftNode {
     /// On the leader: the members whose states differ from each other, while no majority says which is right.
     pub fn undecided(&self) -> Vec<u64> {
         self.undecided.borrow().clone()
+    }
+
+    /// Why the node cannot write the files of its folder again, if it has lost some.
+    pub fn file_error(&self) -> Option<String> {
+        self.file_error.borrow().clone()
     }
 
     /// Proposes a command on the leader; returns the application's response once it is applied
@@ -370,14 +376,15 @@ impl RaftNode {
             undecided: watch::Sender::default(),
         };
         let undecided = comparer.undecided.subscribe();
-        let upkeep = Upkeep::new(&options.dir, log.clone(), snapshots.clone());
+        let upkeep = Upkeep::new(options.dir.clone(), log.clone(), snapshots.clone());
+        let (trouble, file_error) = watch::channel(None);
         let tasks = vec![
             leadership_task,
             failure_task,
             tokio::spawn(readmission::run(raft.clone(), network.clone(), log.clone())),
             tokio::spawn(forks::run(raft.clone(), log.clone(), forks)),
             tokio::spawn(comparer.run(leadership.clone())),
-            tokio::spawn(upkeep.run(raft.clone())),
+            tokio::spawn(upkeep.run(raft.clone(), identity.cluster, trouble)),
             log.write_committed_periodically(),
         ];
         Ok(Self {
@@ -391,6 +398,7 @@ impl RaftNode {
             pending_size: Semaphore::new(PENDING_SIZE_MAX),
             digests,
             undecided,
+            file_error,
             network,
             space,
             leadership,

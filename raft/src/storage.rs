@@ -66,7 +66,12 @@ pub trait Records: Send + Sync {
     }
 
     /// Writes the whole log to new files, because it has lost some; durable on return.
-    fn rewrite(self: Box<Self>) -> io::Result<Box<dyn Records>> {
+    fn copy(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Goes on in the [copy](Self::copy), which must be of the present content.
+    fn switch_to_copy(self: Box<Self>) -> io::Result<Box<dyn Records>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }

@@ -108,20 +108,37 @@ fn deleted_log_files_lose_nothing_whether_the_daemon_runs_or_not() {
     wait_for_volumes(&cluster, &["first", "second", "third"]);
 }
 
-#[test]
-fn a_member_with_a_damaged_log_waits_for_a_majority_and_gets_the_metadata_again() {
-    let options = ClusterOptions { replication: 3, size: "256MiB", ..Default::default() };
+/// Three daemons with the volume `precious`. The founder has no `--join`, so it needs its own list of the others.
+fn three_daemons(replication: usize) -> Cluster {
+    let options = ClusterOptions { replication, size: "256MiB", ..Default::default() };
     let mut cluster = Cluster::start(&options);
     cluster.fill("precious", 2, "a");
     wait_for_equal_members(&cluster);
-    // The founder has no --join, so it needs its own list of the others.
-    let dir = cluster.data_dir(0);
     wait_until("the founder has noted the others", BOUND, || {
-        let noted = fs::read(dir.join("metadata/members")).unwrap_or_default();
+        let noted = fs::read(cluster.data_dir(0).join("metadata/members")).unwrap_or_default();
         let noted = String::from_utf8_lossy(&noted).into_owned();
         let is_complete = [1, 2].iter().all(|other| noted.contains(&cluster.address(*other)));
         if is_complete { Ok(()) } else { Err(noted) }
     });
+    cluster
+}
+
+#[test]
+fn a_damaged_log_brings_no_removed_peer_back() {
+    let mut cluster = three_daemons(2);
+    cluster.ctl(&["member", "transfer-leader", &cluster.address(1)]).success();
+    cluster.kill9(0);
+    cluster.ctl(&["peer", "remove", &cluster.address(0), "--force"]).success();
+    spoil_creation(&cluster.data_dir(0), "precious");
+    cluster.restart(0);
+    wait_for_log(&mut cluster, 0, "no member answers that still counts on this daemon");
+    assert_eq!(cluster.peers().len(), 2);
+}
+
+#[test]
+fn a_member_with_a_damaged_log_waits_for_a_majority_and_gets_the_metadata_again() {
+    let mut cluster = three_daemons(3);
+    let dir = cluster.data_dir(0);
     cluster.kill9_all();
     spoil_creation(&dir, "precious");
     cluster.restart(0);
@@ -129,7 +146,7 @@ fn a_member_with_a_damaged_log_waits_for_a_majority_and_gets_the_metadata_again(
     wait_for_log(&mut cluster, 0, "as soon as a majority of the voters runs");
     let init = cluster.ctl(&["-C", &cluster.address(0), "init", "--unattended"]);
     assert_ne!(init.code, 0, "{init}");
-    assert!(!dir.join("metadata/damaged").exists(), "it has given up nothing yet");
+    assert!(!dir.join("metadata/damaged-1").exists(), "it has given up nothing yet");
 
     cluster.restart(2);
     wait_until("an event names the damage", BOUND, || {

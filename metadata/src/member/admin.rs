@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response as Reply, Status, Streaming};
 use torus_base::chain;
 use torus_blockstore::PeerId;
+use torus_raft::RaftNode;
 
 use super::core::Core;
 use super::operator::OperatorRequest;
@@ -25,6 +26,7 @@ use crate::rpc::admin::{
     InitOptions, InitResult, Initialised, Membership, RestoreResult, Restored, StatusResult,
     Target,
 };
+use crate::rpc::files::{FileReport, UnwrittenFile};
 use crate::rpc::workers::{self, TroubledWorkers, WorkersReply, WorkersRequest};
 use crate::rpc::{Failure, caller};
 use crate::server::access::{self, Privilege};
@@ -55,6 +57,15 @@ impl Admin {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(gone()),
         }
+    }
+
+    /// What the daemon has reported about its files, and what the node adds.
+    fn files(&self, node: &RaftNode) -> FileReport {
+        let mut report = self.0.files.lock().clone();
+        let path = format!("files in {}", self.0.options.dir.display());
+        let own = node.file_error().map(|error| UnwrittenFile { path, error });
+        report.unwritten = report.unwritten.or(own);
+        report
     }
 
     async fn init_cluster(&self, options: InitOptions) -> Result<Initialised, Denied> {
@@ -203,7 +214,7 @@ impl Admin {
             undecided: node.undecided().into_iter().map(NodeId).collect(),
             certificates: torus_dial::expiry::served(),
             workers: TroubledWorkers::of(&self.0.workers),
-            files: self.0.files.lock().clone(),
+            files: self.files(&node),
         })
     }
 }

@@ -4,31 +4,44 @@
 //! The folder stays as it is until a majority has accepted the new member. Without a majority it may be the best that is
 //! left, for `torusctl recover`.
 
+use futures::future::join_all;
 use torus_base::chain;
-use torus_raft::RaftNode;
+use torus_raft::{RaftNode, Roster};
 
 use super::core::Core;
-use super::incident;
+use super::{StartError, incident};
+use crate::client::admin::AdminClient;
 use crate::model::Incident;
 
-/// Why the folder counts as damaged.
+/// What is known of a damaged folder.
 pub(super) struct Damage {
     why: String,
+    roster: Option<Roster>,
 }
 
 impl Damage {
     /// Returns the `error` of a start again unless it is damage, and there are members to ask. They become the
     /// [targets](Core::targets) of `core`.
-    pub(super) fn of(core: &Core, error: torus_raft::Error) -> Result<Self, torus_raft::Error> {
+    pub(super) fn of(core: &Core, error: torus_raft::Error) -> Result<Self, StartError> {
+        let options = &core.options;
+        let failed = |source| StartError::Raft { dir: options.dir.clone(), source };
         if !error.is_damage() {
-            return Err(error);
+            return Err(failed(error));
         }
-        let members = RaftNode::former_members(&core.options.dir)?;
-        core.former_members.get_or_init(|| members);
+        let roster = RaftNode::roster(&options.dir).map_err(failed)?;
+        // It may be a copy, which must not take the place of the original.
+        if let Some(Roster { own, .. }) = &roster
+            && *own != options.address
+            && !options.has_moved
+        {
+            return Err(StartError::Address { known: own.clone(), given: options.address.clone() });
+        }
+        core.former_members
+            .get_or_init(|| roster.iter().flat_map(|it| it.others.clone()).collect());
         if core.targets().is_empty() {
-            return Err(error);
+            return Err(failed(error));
         }
-        let damage = Self { why: chain(&error) };
+        let damage = Self { why: chain(&error), roster };
         damage.explain();
         Ok(damage)
     }
@@ -37,9 +50,27 @@ impl Damage {
     pub(super) fn explain(&self) {
         tracing::warn!(
             "the metadata of this daemon is damaged: {}; it gets it again as soon as a majority of the voters \
-             runs without it; if they are lost, run 'torusctl recover' on the peer with the best metadata",
+             runs without it; if they are lost, run 'torusctl recover' on the peer with the best metadata, and \
+             restart the others with --join",
             self.why
         );
+    }
+
+    /// Those of `targets` that may be asked. An address that only the roster names may be another cluster's by now, or the
+    /// cluster may have removed this daemon.
+    pub(super) async fn trusted(&self, core: &Core, targets: &[String]) -> Vec<String> {
+        let trusted = async |target: &String| {
+            let Some(roster) = self.roster.as_ref().filter(|it| it.others.contains(target)) else {
+                return Some(target.clone());
+            };
+            let found = AdminClient::probe(&core.tuning.dial, target).await?.ok()?;
+            let addresses = [&roster.own, &core.options.address];
+            let is_expected = !core.options.join.is_empty()
+                || found.members.iter().any(|member| addresses.contains(&&member.address));
+            (*found.cluster.as_bytes() == roster.cluster && is_expected).then(|| target.clone())
+        };
+        let asked: Vec<_> = targets.iter().map(trusted).collect();
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Makes room for the new member, which the cluster has accepted.

@@ -54,7 +54,7 @@ pub(super) async fn run(
         } else {
             core.set_joining(&targets);
             tokio::select! {
-                result = try_join(&core, &targets) => Ok(result),
+                result = try_join(&core, &targets, damage.as_ref()) => Ok(result),
                 request = requests.recv() => Err(request),
             }
         };
@@ -241,7 +241,14 @@ enum JoinResult {
 }
 
 /// Asks the cluster once to let this daemon join.
-async fn try_join(core: &Core, targets: &[String]) -> JoinResult {
+async fn try_join(core: &Core, targets: &[String], damage: Option<&Damage>) -> JoinResult {
+    let targets = match damage {
+        Some(damage) => damage.trusted(core, targets).await,
+        None => targets.to_vec(),
+    };
+    if targets.is_empty() {
+        return JoinResult::NotYet("no member answers that still counts on this daemon".to_owned());
+    }
     let (peer, level) = (core.options.peer, core.tuning.level);
     let applicant = Applicant { peer, address: core.options.address.clone(), level };
     let cluster = AdminClient::over(core.tuning.dial.clone(), targets.iter().cloned());

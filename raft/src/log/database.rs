@@ -138,10 +138,11 @@ impl Database {
         action(guard.as_deref().ok_or_else(|| io::Error::other("the log is closed"))?)
     }
 
-    /// Writes the log to new files. Reads and writes wait meanwhile. After an error the log is closed.
+    /// Writes the log to new files. Reads and writes wait meanwhile. An error after the copy leaves the log closed.
     pub(super) fn rewrite(&self) -> io::Result<()> {
         let mut records = self.records.write();
-        *records = records.take().map(Records::rewrite).transpose()?;
+        records.iter().try_for_each(|open| open.copy())?;
+        *records = records.take().map(Records::switch_to_copy).transpose()?;
         Ok(())
     }
 

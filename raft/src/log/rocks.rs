@@ -14,20 +14,27 @@ mod options;
 mod tests;
 
 use std::fs;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use torus_rocksdb::{ColumnFamily, DB, Direction, IteratorMode, WriteBatch, WriteOptions};
 
+use self::acknowledged::Acknowledged;
+use self::files::Lock;
 use self::keeper::Keeper;
-use self::options::{LOG, META, families, options, unreadable_is_damaged, with_kind};
+use self::options::{
+    LOG, META, families, open_for_reading, options, unreadable_is_damaged, with_kind,
+};
 use crate::error::DecodeError;
 use crate::small_file::{if_present, sync_parent};
 use crate::storage::{Cause, Change, Entries, Records, Storage};
 
 /// A copy is written in batches of about this many bytes.
 const COPY_BATCH_SIZE: usize = 1 << 20;
+/// The extensions of the folders of a copy, and of the log that it replaces.
+const NEW: &str = "new";
+const OLD: &str = "old";
 
 /// The production storage.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,20 +44,36 @@ impl RocksStorage {
     /// Makes what is left of the damaged log in `dir` readable. It may then lack entries and votes, so its node must never
     /// be started again.
     pub(crate) fn salvage(dir: &Path) -> io::Result<()> {
-        check::salvage(dir)
+        let lock = Lock::take(dir)?;
+        check::expect_nothing(&lock)?;
+        match Rocks::verify(&lock) {
+            // This writes a new manifest for the tables and the write-ahead logs that can be read.
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                Acknowledged::default().store(dir)?;
+                DB::repair(&options(), dir).map_err(with_kind)
+            }
+            verified => verified,
+        }
     }
 }
 
 impl Storage for RocksStorage {
     fn open(&self, dir: &Path) -> Result<Box<dyn Records>, Cause> {
-        if let Some(found) = Rocks::read_only(dir)? {
-            found.verify().map_err(unreadable_is_damaged)?;
-        }
-        Ok(Box::new(Rocks::writable(dir)?))
+        let lock = Lock::take(dir)?;
+        Rocks::verify(&lock).map_err(unreadable_is_damaged)?;
+        remove_copies(dir)?;
+        Ok(Box::new(Rocks::writable(lock)?))
     }
 
     fn peek(&self, dir: &Path) -> Result<Option<Box<dyn Records>>, Cause> {
-        Ok(Rocks::read_only(dir)?.map(|found| Box::new(found) as Box<dyn Records>))
+        let db = match Lock::take(dir) {
+            Ok(lock) => check::open_checked(&lock).map_err(unreadable_is_damaged)?,
+            // Who has it open has checked it.
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Some(open_for_reading(dir)?),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => return Err(error.into()),
+        };
+        Ok(db.and_then(Rocks::read_only).map(|found| Box::new(found) as Box<dyn Records>))
     }
 
     fn exists(&self, dir: &Path) -> bool {
@@ -66,15 +89,14 @@ struct Rocks {
 
 impl Rocks {
     /// `None` if nothing was ever written.
-    fn read_only(dir: &Path) -> io::Result<Option<Self>> {
-        let db = check::open_checked(dir).map_err(unreadable_is_damaged)?;
-        let db = db.filter(|db| db.cf_handle(META).is_some());
-        Ok(db.map(|db| Self { db, keeper: None }))
+    fn read_only(db: DB) -> Option<Self> {
+        db.cf_handle(META).is_some().then_some(Self { db, keeper: None })
     }
 
     /// The log must have been checked, because RocksDB drops whatever follows damage.
-    fn writable(dir: &Path) -> io::Result<Self> {
-        let keeper = Keeper::new(dir)?;
+    fn writable(lock: Lock) -> io::Result<Self> {
+        let keeper = Keeper::new(lock)?;
+        let dir = keeper.dir();
         let db = DB::open_cf_descriptors(&options(), dir, families()).map_err(with_kind)?;
         // RocksDB has moved all that it found to synced tables (`avoid_flush_during_recovery` is off).
         keeper.acknowledge(&db)?;
@@ -82,10 +104,13 @@ impl Rocks {
         Ok(Self { db, keeper: Some(keeper) })
     }
 
-    /// Reads everything. Damage in a table would otherwise stop the node later, and again after every start.
-    fn verify(&self) -> io::Result<()> {
+    /// Checks a log, and reads all of it. Damage in a table would otherwise stop the node later, and again after every start.
+    fn verify(lock: &Lock) -> io::Result<()> {
+        let Some(found) = check::open_checked(lock)?.and_then(Self::read_only) else {
+            return Ok(());
+        };
         for name in [LOG, META] {
-            let mut items = self.db.iterator_cf(self.family(name)?, IteratorMode::Start);
+            let mut items = found.db.iterator_cf(found.family(name)?, IteratorMode::Start);
             items.try_for_each(|item| item.map(drop).map_err(with_kind))?;
         }
         Ok(())
@@ -94,7 +119,7 @@ impl Rocks {
     /// Writes everything to a new log in `dir`; durable on return.
     fn copy_to(&self, dir: &Path) -> io::Result<()> {
         fs::create_dir(dir)?;
-        let copy = Self::writable(dir)?;
+        let copy = Self::writable(Lock::take(dir)?)?;
         let mut batch = WriteBatch::default();
         for name in [LOG, META] {
             for item in self.db.iterator_cf(self.family(name)?, IteratorMode::Start) {
@@ -176,22 +201,31 @@ impl Records for Rocks {
         self.keeper()?.tend(&self.db)
     }
 
-    fn rewrite(self: Box<Self>) -> io::Result<Box<dyn Records>> {
-        let dir = self.keeper()?.dir.clone();
-        let (new, old) = (dir.with_extension("new"), dir.with_extension("old"));
-        let remove = |dir| if_present(fs::remove_dir_all(dir)).map(drop);
-        [&new, &old].into_iter().try_for_each(remove)?;
-        self.copy_to(&new)?;
+    fn copy(&self) -> io::Result<()> {
+        let dir = self.keeper()?.dir();
+        remove_copies(dir)?;
+        self.copy_to(&dir.with_extension(NEW))
+    }
+
+    fn switch_to_copy(self: Box<Self>) -> io::Result<Box<dyn Records>> {
+        let dir = self.keeper()?.dir().to_owned();
+        let new = dir.with_extension(NEW);
         drop(self);
         // Not every file system can exchange folders. A crash between the two steps leaves no log, which counts as damage.
         if renameat_with(CWD, &new, CWD, &dir, RenameFlags::EXCHANGE).is_err() {
-            if_present(fs::rename(&dir, &old))?;
+            if_present(fs::rename(&dir, dir.with_extension(OLD)))?;
             fs::rename(&new, &dir)?;
         }
         sync_parent(&dir)?;
-        [&new, &old].into_iter().try_for_each(remove)?;
-        Ok(Box::new(Self::writable(&dir)?))
+        remove_copies(&dir)?;
+        Ok(Box::new(Self::writable(Lock::take(&dir)?)?))
     }
+}
+
+fn remove_copies(dir: &Path) -> io::Result<()> {
+    let remove =
+        |extension| if_present(fs::remove_dir_all(dir.with_extension(extension))).map(drop);
+    [NEW, OLD].into_iter().try_for_each(remove)
 }
 
 type Item = Result<(Box<[u8]>, Box<[u8]>), torus_rocksdb::Error>;

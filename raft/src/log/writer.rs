@@ -95,17 +95,11 @@ pub(crate) struct Health {
 
 impl Health {
     /// Returns the first error, if there was one.
-    pub(crate) fn check(&self) -> io::Result<()> {
+    fn check(&self) -> io::Result<()> {
         match self.failure.get() {
             None => Ok(()),
             Some((kind, text)) => Err(io::Error::new(*kind, text.clone())),
         }
-    }
-
-    /// From now on, the log accepts no writes.
-    pub(crate) fn fail(&self, error: &io::Error) {
-        tracing::error!(%error, "cannot write the Raft log; it accepts no more writes");
-        self.failure.get_or_init(|| (error.kind(), error.to_string()));
     }
 
     /// How long the current write has taken so far.
@@ -226,7 +220,8 @@ fn write(batch: &[Op], sink: &mut impl Sink, health: &Health) {
     if health.check().is_ok()
         && let Err(err) = sink.write(batch, batch.iter().any(Op::needs_sync))
     {
-        health.fail(&err);
+        tracing::error!(error = %err, "cannot write the Raft log; it accepts no more writes");
+        health.failure.get_or_init(|| (err.kind(), err.to_string()));
     }
 }
 

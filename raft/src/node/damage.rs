@@ -15,27 +15,24 @@ use crate::roster::Roster;
 use crate::small_file::{if_present, sync_parent};
 
 impl RaftNode {
-    /// The addresses of the other members when the node of this folder last ran. They are stored apart from its log.
-    pub fn former_members(dir: &Path) -> Result<Vec<String>, Error> {
-        Ok(Roster::of(dir).read().map_err(io_error(dir))?.unwrap_or_default())
+    /// What the node of this folder knew of its group. That is stored apart from its log.
+    pub fn roster(dir: &Path) -> Result<Option<Roster>, Error> {
+        Roster::read(dir).map_err(io_error(dir))
     }
 
-    /// Moves the log and the snapshots of a stopped node to the returned folder, in place of those of an earlier call.
-    /// The folder of `options` can then [join](Self::join) a group. After an interruption it is still damaged.
+    /// Moves the log and the snapshots of a stopped node to the returned, new folder. The folder of `options` can then
+    /// [join](Self::join) a group. After an interruption it is still damaged.
     pub fn set_aside(options: &Options) -> Result<PathBuf, Error> {
         let (dir, storage) = (&options.dir, &options.storage);
-        let kept = dir.join("damaged");
+        let name = |number: usize| dir.join(format!("damaged-{number}"));
+        let kept = name(1 + (1..).take_while(|number| name(*number).exists()).count());
         let set_aside = || {
-            fs::create_dir_all(&kept)?;
+            fs::create_dir(&kept)?;
             // The log is first, because it might be sound without the snapshots.
             if storage.exists(&log_dir(dir)) {
-                if_present(fs::remove_dir_all(log_dir(&kept)))?;
                 storage.set_aside(&log_dir(dir), &log_dir(&kept))?;
             }
-            if snapshot_dir(dir).exists() {
-                if_present(fs::remove_dir_all(snapshot_dir(&kept)))?;
-                fs::rename(snapshot_dir(dir), snapshot_dir(&kept))?;
-            }
+            if_present(fs::rename(snapshot_dir(dir), snapshot_dir(&kept)))?;
             sync_parent(&log_dir(&kept))?;
             sync_parent(&kept)
         };

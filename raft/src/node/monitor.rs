@@ -101,7 +101,10 @@ pub(super) fn failure(
             reason = fatal(&raft) => {
                 unsupported.get().cloned().map_or(Failure::Fatal { reason }, Failure::Unsupported)
             }
-            failure = disk_failure(&raft, &health, limits) => failure,
+            waited = stall(&raft, &health, limits) => {
+                let waited_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
+                Failure::Stalled { waited_ms }
+            }
         };
         tracing::error!(%failure, "the Raft node has failed");
         publish.send_replace(Some(failure));
@@ -126,19 +129,14 @@ async fn fatal(raft: &Raft) -> String {
     }
 }
 
-/// Returns when the log has failed, or a write to it has taken longer than `limits.dead`.
-async fn disk_failure(raft: &Raft, health: &Health, limits: DiskLimits) -> Failure {
+/// Returns when a write to the log has taken longer than `limits.dead`.
+async fn stall(raft: &Raft, health: &Health, limits: DiskLimits) -> Duration {
     let mut transferred = false;
     loop {
         tokio::time::sleep(limits.check).await;
-        if let Err(error) = health.check() {
-            return Failure::Fatal { reason: error.to_string() };
-        }
         let busy = health.busy_for();
         if busy >= limits.dead {
-            return Failure::Stalled {
-                waited_ms: u64::try_from(busy.as_millis()).unwrap_or(u64::MAX),
-            };
+            return busy;
         }
         if busy < limits.slow {
             transferred = false;

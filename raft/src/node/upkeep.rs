@@ -2,9 +2,11 @@
 //! deleted. The node still has all of that, in memory and in open files.
 
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+
+use tokio::sync::watch;
 
 use crate::apply::Raft;
 use crate::config::Metrics;
@@ -19,78 +21,71 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MISSES: u32 = 3;
 
 pub(super) struct Upkeep {
+    dir: PathBuf,
     log: LogStore,
     snapshots: Arc<SnapshotStore>,
-    roster: Roster,
-    /// What the roster should have.
-    addresses: Option<Vec<String>>,
+    /// The roster that was last read or written.
+    stored: Option<Roster>,
     misses: u32,
 }
 
 impl Upkeep {
-    pub(super) fn new(dir: &Path, log: LogStore, snapshots: Arc<SnapshotStore>) -> Self {
-        Self { log, snapshots, roster: Roster::of(dir), addresses: None, misses: 0 }
+    pub(super) fn new(dir: PathBuf, log: LogStore, snapshots: Arc<SnapshotStore>) -> Self {
+        Self { dir, log, snapshots, stored: None, misses: 0 }
     }
 
-    /// Runs until the node stops. An error fails the node: it must confirm nothing that it could not find after a restart.
-    pub(super) async fn run(mut self, raft: Raft) {
-        let (blocking, health) = (self.snapshots.blocking(), self.log.health());
-        let error = loop {
-            let addresses = other_members(&Watcher::of(&raft).now());
-            match blocking.run(move || self.pass(addresses).map(|()| self)).await {
-                Ok(Ok(this)) => self = this,
-                Ok(Err(error)) => break error,
-                Err(panic) => break panic.into(),
+    /// Runs until the node stops, and publishes why it cannot write a file. The node goes on then: it may have the only copy,
+    /// and its next start would notice the loss.
+    pub(super) async fn run(
+        mut self,
+        raft: Raft,
+        cluster: [u8; 16],
+        trouble: watch::Sender<Option<String>>,
+    ) {
+        let blocking = self.snapshots.blocking();
+        loop {
+            let roster = roster(cluster, &Watcher::of(&raft).now());
+            let pass = blocking.run(move || (self.pass(roster), self));
+            let Ok((result, this)) = pass.await else { return };
+            self = this;
+            let error = result.err().map(|error| error.to_string());
+            if trouble.send_replace(error.clone()).is_none() && error.is_some() {
+                tracing::error!(error, "cannot write the files of the metadata");
             }
             tokio::time::sleep(INTERVAL).await;
-        };
-        health.fail(&error);
+        }
     }
 
-    fn pass(&mut self, addresses: Option<Vec<String>>) -> io::Result<()> {
-        if self.addresses.is_none() {
-            // One that cannot be read is written again.
-            self.addresses = self.roster.read().ok().flatten();
-        }
-        if addresses.is_some() && addresses != self.addresses {
-            self.addresses = addresses;
-            self.write_roster();
-        }
+    fn pass(&mut self, roster: Option<Roster>) -> io::Result<()> {
         let (has_log, has_snapshot) = (self.log.tend()?, self.snapshots.is_whole());
-        let has_roster = self.addresses.is_none() || self.roster.exists();
+        let has_roster = self.stored.is_none() || Roster::path(&self.dir).exists();
         self.misses = if has_log && has_snapshot && has_roster { 0 } else { self.misses + 1 };
-        if self.misses < MISSES {
-            return Ok(());
+        if self.misses >= MISSES {
+            if !has_log {
+                self.log.rewrite()?;
+                tracing::warn!("files of the Raft log were deleted; they were written again");
+            }
+            if !has_snapshot {
+                self.snapshots.rewrite()?;
+                tracing::warn!("the Raft snapshot was deleted; it was written again");
+            }
+            (self.stored, self.misses) = (None, 0);
         }
-        self.misses = 0;
-        if !has_log {
-            self.log.rewrite()?;
-            tracing::warn!("files of the Raft log were deleted; they were written again");
+        if self.stored.is_none() {
+            self.stored = Roster::read(&self.dir)?;
         }
-        if !has_snapshot {
-            self.snapshots.rewrite()?;
-            tracing::warn!("the Raft snapshot was deleted; it was written again");
-        }
-        if !has_roster {
-            self.write_roster();
+        if let Some(roster) = roster.filter(|roster| Some(roster) != self.stored.as_ref()) {
+            roster.write(&self.dir)?;
+            self.stored = Some(roster);
         }
         Ok(())
     }
-
-    /// The node does not need the roster, so it goes on if its disk is too full for that.
-    fn write_roster(&self) {
-        if let Some(addresses) = &self.addresses
-            && let Err(error) = self.roster.write(addresses)
-        {
-            tracing::warn!(%error, "cannot record the addresses of the other members");
-        }
-    }
 }
 
-/// The addresses of the other members; `None` while the node does not know that it is one.
-fn other_members(metrics: &Metrics) -> Option<Vec<String>> {
+/// `None` while the node does not know that it is a member.
+fn roster(cluster: [u8; 16], metrics: &Metrics) -> Option<Roster> {
     let members = &metrics.membership_config;
-    members.get_node(&metrics.id)?;
+    let own = members.get_node(&metrics.id)?.addr.clone();
     let others = members.nodes().filter(|(node, _)| **node != metrics.id);
-    Some(others.map(|(_, at)| at.addr.clone()).collect())
+    Some(Roster { cluster, own, others: others.map(|(_, at)| at.addr.clone()).collect() })
 }

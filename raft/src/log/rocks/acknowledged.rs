@@ -76,7 +76,11 @@ impl AcknowledgedFile {
         }
         let file = File::options().write(true).open(dir.join(NAME))?;
         // A process that was killed may not have synced it.
-        Ok(Self { file, written: Mutex::new(found.unwrap_or(nothing)), synced: Mutex::new(nothing) })
+        Ok(Self {
+            file,
+            written: Mutex::new(found.unwrap_or(nothing)),
+            synced: Mutex::new(nothing),
+        })
     }
 
     pub(super) fn get(&self) -> Acknowledged {

@@ -3,6 +3,8 @@
 //! A crash can leave anything behind the last synced byte of a file: zeros, a part of a write, or a later write without the
 //! one before it. So the shape of the end proves nothing. RocksDB reads each file up to the first damage, and the log is
 //! sound if that is enough. The check drops nothing that was acknowledged, so a damaged log is found again at every start.
+//!
+//! Versions up to 0.3.0 keep no record. Of what they have written, every write counts that another one has followed.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -11,9 +13,9 @@ use std::path::Path;
 use torus_rocksdb::DB;
 
 use super::acknowledged::{Acknowledged, ManifestEnd};
-use super::files::{Files, Name, set_current};
-use super::framing::{intact_len, sequence_before_last};
-use super::options::{options, with_kind};
+use super::files::{Files, Lock, Name, set_current};
+use super::framing::{intact_len, sequence, writes};
+use super::options::{first_wal, open_for_reading};
 
 /// What is wrong with a log.
 #[derive(Debug, thiserror::Error)]
@@ -22,8 +24,8 @@ enum Damage {
     NoManifest,
     #[error("its manifest has lost changes")]
     ShortManifest,
-    #[error("it has lost {missing} of the changes that it had confirmed")]
-    Short { missing: u64 },
+    #[error("it has lost changes that it had confirmed")]
+    LostChanges,
 }
 
 impl From<Damage> for io::Error {
@@ -32,49 +34,37 @@ impl From<Damage> for io::Error {
     }
 }
 
-/// Opens the log in `dir` for reading, after it has restored the files that follow from the others. `None` if it was never
+/// Opens a log for reading, after it has restored the files that follow from the others. `None` if it was never
 /// created. Damage is an error of the kind `InvalidData`.
-pub(super) fn open_checked(dir: &Path) -> io::Result<Option<DB>> {
-    let recorded = Acknowledged::read(dir)?;
+pub(super) fn open_checked(lock: &Lock) -> io::Result<Option<DB>> {
+    let dir = lock.dir();
+    let recorded = Acknowledged::read(dir)?.unwrap_or_default();
     let files = restore_names(dir)?;
     let is_empty = files.names.iter().all(|name| matches!(name, Name::Manifest(_)));
-    if is_empty && files.current.is_none() && recorded.unwrap_or_default().sequence == 0 {
+    if is_empty && files.current.is_none() && recorded.sequence == 0 {
         return Ok(None);
     }
     let number = current_manifest(dir, &files)?;
-    let manifest = Name::Manifest(number).path(dir);
-    let end = ManifestEnd { number, len: intact_len(&fs::read(&manifest)?) as u64 };
-    if end < recorded.unwrap_or_default().manifest {
-        return Err(Damage::ShortManifest.into());
-    }
-    let db = match open_for_reading(dir) {
-        // RocksDB has no mode that reads a manifest only up to the first damage.
-        Err(_) if recorded.is_some() && end.len < manifest.metadata()?.len() => {
-            tracing::warn!("dropping the end of {}, which a crash has torn", manifest.display());
-            let file = File::options().write(true).open(manifest)?;
-            file.set_len(end.len)?;
-            file.sync_all()?;
-            open_for_reading(dir)?
-        }
-        opened => opened?,
+    let db = open_manifest(dir, number, recorded.manifest)?;
+    let wals = files.wals(first_wal(&db)?).map(|wal| fs::read(wal.path(dir)));
+    let wals = wals.collect::<io::Result<Vec<_>>>()?;
+    // Each start begins a new manifest, so this tells whether the last one has kept the record.
+    let needed = match recorded.manifest.number == number {
+        true => recorded.sequence,
+        false => recorded.sequence.max(before_last_write(&wals)),
     };
-    let needed = recorded.map_or_else(|| presumed_sequence(dir, &files), |it| Ok(it.sequence))?;
-    match needed.saturating_sub(db.latest_sequence_number()) {
-        0 => Ok(Some(db)),
-        missing => Err(Damage::Short { missing }.into()),
+    // RocksDB skips zeros up to the end of a block without stopping (`Reader::ReadPhysicalRecord` in db/log_reader.cc).
+    let has_hole = first_behind_damage(&wals).is_some_and(|first| first <= needed);
+    if has_hole || db.latest_sequence_number() < needed {
+        return Err(Damage::LostChanges.into());
     }
+    Ok(Some(db))
 }
 
-/// Makes what is left of a damaged log readable, and gives up the rest.
-pub(super) fn salvage(dir: &Path) -> io::Result<()> {
-    Acknowledged::default().store(dir)?;
-    match open_checked(dir) {
-        // This writes a new manifest for the tables and the write-ahead logs that can be read.
-        Err(error) if error.kind() == ErrorKind::InvalidData => {
-            DB::repair(&options(), dir).map_err(with_kind)
-        }
-        opened => opened.map(drop),
-    }
+/// Lets the check pass whatever is before the first damage.
+pub(super) fn expect_nothing(lock: &Lock) -> io::Result<()> {
+    let number = restore_names(lock.dir())?.current.unwrap_or(0);
+    Acknowledged { sequence: 0, manifest: ManifestEnd { number, len: 0 } }.store(lock.dir())
 }
 
 /// Gives deleted files their names back. RocksDB ignores those that it had deleted itself.
@@ -99,16 +89,41 @@ fn current_manifest(dir: &Path, files: &Files) -> io::Result<u64> {
     }
 }
 
-/// Without a record of what was acknowledged, every write counts that another one has followed.
-fn presumed_sequence(dir: &Path, files: &Files) -> io::Result<u64> {
-    files.wals(0).try_fold(0, |sequence, wal| {
-        let found = sequence_before_last(&fs::read(wal.path(dir))?);
-        Ok(sequence.max(found.unwrap_or(0)))
-    })
+/// Opens the log with the manifest `number`, without its torn end. RocksDB has no mode that drops that.
+fn open_manifest(dir: &Path, number: u64, recorded: ManifestEnd) -> io::Result<DB> {
+    let path = Name::Manifest(number).path(dir);
+    let bytes = fs::read(&path)?;
+    let len = intact_len(&bytes);
+    if (ManifestEnd { number, len: len as u64 }) < recorded {
+        return Err(Damage::ShortManifest.into());
+    }
+    let is_torn = len < bytes.len()
+        && (recorded.number == number || writes(&bytes, len + 1).next().is_none());
+    match open_for_reading(dir) {
+        Err(error) if is_torn && error.kind() == ErrorKind::InvalidData => {
+            tracing::warn!("dropping the end of {}, which a crash has torn", path.display());
+            let file = File::options().write(true).open(path)?;
+            file.set_len(len as u64)?;
+            file.sync_all()?;
+            open_for_reading(dir)
+        }
+        opened => opened,
+    }
 }
 
-fn open_for_reading(dir: &Path) -> io::Result<DB> {
-    // A crash may have come before the column families were created.
-    let families = DB::list_cf(&options(), dir).map_err(with_kind)?;
-    DB::open_cf_for_read_only(&options(), dir, families, false).map_err(with_kind)
+/// The sequence number that was reached before the last write of these write-ahead logs.
+fn before_last_write(wals: &[Vec<u8>]) -> u64 {
+    let last = wals.iter().rev().find_map(|wal| writes(wal, 0).rev().find_map(sequence));
+    last.unwrap_or(0).saturating_sub(1)
+}
+
+/// The sequence number of the first write that follows damage in these write-ahead logs.
+fn first_behind_damage(wals: &[Vec<u8>]) -> Option<u64> {
+    let mut ends = wals.iter().map(|wal| intact_len(wal)).enumerate();
+    let (damaged, end) = ends.find(|(at, end)| *end < wals[*at].len())?;
+    let later = wals[damaged + 1..].iter().flat_map(|wal| writes(wal, 0));
+    // A crash may also uncover older bytes of the disk.
+    let before = writes(&wals[damaged][..end], 0).rev().find_map(sequence);
+    let behind = writes(&wals[damaged], end + 1).chain(later);
+    behind.filter_map(sequence).find(|first| Some(*first) > before)
 }

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -96,6 +96,32 @@ impl Files {
     /// The write-ahead logs from the number `first` on.
     pub(super) fn wals(&self, first: u64) -> impl Iterator<Item = Name> {
         self.names.range(Name::Wal(first)..=Name::Wal(u64::MAX)).copied()
+    }
+}
+
+/// The right to change the folder of a log. RocksDB has a lock too, but only while it is open for writing.
+pub(super) struct Lock {
+    dir: PathBuf,
+    file: File,
+}
+
+impl Lock {
+    /// The error is of the kind `WouldBlock` if the log is open elsewhere.
+    pub(super) fn take(dir: &Path) -> io::Result<Self> {
+        let file = File::open(dir)?;
+        file.try_lock()?;
+        Ok(Self { dir: dir.to_owned(), file })
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
+    }
+}
+
+impl Drop for Lock {
+    /// Closing the file is not enough while a child process that is just starting shares it.
+    fn drop(&mut self) {
+        drop(self.file.unlock());
     }
 }
 

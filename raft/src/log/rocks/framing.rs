@@ -33,14 +33,17 @@ pub(super) fn intact_len(bytes: &[u8]) -> usize {
     len
 }
 
-/// The sequence number that was reached before the last write that begins in a write-ahead log, also behind damage.
-///
-/// A write begins with the sequence number of its first change, as a little-endian `u64` (`db/write_batch.cc`).
-pub(super) fn sequence_before_last(bytes: &[u8]) -> Option<u64> {
-    (0..bytes.len()).rev().find_map(|at| match record_at(bytes, at)? {
-        (WHOLE | FIRST, data) => u64::from_le_bytes(*data.first_chunk()?).checked_sub(1),
+/// The data at the start of each intact write that begins at `from` or later, also behind damage.
+pub(super) fn writes(bytes: &[u8], from: usize) -> impl DoubleEndedIterator<Item = &[u8]> {
+    (from..bytes.len()).filter_map(|at| match record_at(bytes, at)? {
+        (WHOLE | FIRST, data) => Some(data),
         _ => None,
     })
+}
+
+/// The sequence number of the first change of a write in a write-ahead log (`db/write_batch.cc`).
+pub(super) fn sequence(write: &[u8]) -> Option<u64> {
+    write.first_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// The type and the data of the record at `at`; `None` if it is not intact.

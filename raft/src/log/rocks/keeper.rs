@@ -5,24 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use parking_lot::Mutex;
 use torus_rocksdb::DB;
 
 use super::acknowledged::{self, AcknowledgedFile, ManifestEnd};
-use super::files::{Files, Name};
+use super::files::{Files, Lock, Name};
 use super::framing::intact_len;
-use super::options::with_kind;
+use super::options::{first_wal, with_kind};
 use crate::small_file::{if_present, sync_parent};
 
 pub(super) struct Keeper {
-    pub(super) dir: PathBuf,
-    /// RocksDB has a lock too, but takes it only after the record was opened.
-    _lock: File,
     acknowledged: AcknowledgedFile,
     /// The files that RocksDB needs.
     seen: Mutex<BTreeMap<Name, Seen>>,
+    lock: Lock,
 }
 
 /// What was last seen of a file.
@@ -32,12 +30,14 @@ struct Seen {
 }
 
 impl Keeper {
-    /// Must come before RocksDB changes anything in `dir`, so that a torn manifest is never without a record.
-    pub(super) fn new(dir: &Path) -> io::Result<Self> {
-        let lock = File::open(dir)?;
-        lock.try_lock()?;
-        let acknowledged = AcknowledgedFile::open(dir)?;
-        Ok(Self { dir: dir.to_owned(), _lock: lock, acknowledged, seen: Mutex::default() })
+    /// Must come before RocksDB changes anything, so that a torn manifest is never without a record.
+    pub(super) fn new(lock: Lock) -> io::Result<Self> {
+        let acknowledged = AcknowledgedFile::open(lock.dir())?;
+        Ok(Self { acknowledged, seen: Mutex::default(), lock })
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        self.lock.dir()
     }
 
     /// All changes of `db` are synced.
@@ -47,7 +47,7 @@ impl Keeper {
 
     /// Returns whether all files are there. One may also seem to be missing because RocksDB is just replacing it.
     pub(super) fn tend(&self, db: &DB) -> io::Result<bool> {
-        let (dir, files) = (&self.dir, Files::list(&self.dir)?);
+        let (dir, files) = (self.dir(), Files::list(self.dir())?);
         let mut seen = self.seen.lock();
         let mut is_whole = false;
         if let Some(needed) = needed(db, &files, seen.keys())? {
@@ -70,7 +70,7 @@ impl Keeper {
 
     /// Records the end of the manifest.
     fn follow_manifest(&self, number: u64) -> io::Result<()> {
-        let (path, known) = (Name::Manifest(number).path(&self.dir), self.acknowledged.get());
+        let (path, known) = (Name::Manifest(number).path(self.dir()), self.acknowledged.get());
         if known.manifest >= (ManifestEnd { number, len: path.metadata()?.len() }) {
             return Ok(());
         }
@@ -96,9 +96,7 @@ fn needed<'a>(
     files: &Files,
     seen: impl Iterator<Item = &'a Name>,
 ) -> io::Result<Option<BTreeSet<Name>>> {
-    // RocksDB deletes those before it (`DBImpl::FindObsoleteFiles` in db/db_impl/db_impl_files.cc).
-    let first = db.property_int_value("rocksdb.min-log-number-to-keep").map_err(with_kind)?;
-    let first = first.ok_or_else(|| io::Error::other("RocksDB does not name its first log"))?;
+    let first = first_wal(db)?;
     let earlier =
         seen.copied().filter(|name| matches!(name, Name::Wal(number) if *number >= first));
     let mut needed: BTreeSet<_> = files.wals(first).chain(earlier).collect();

@@ -1,9 +1,11 @@
 //! How RocksDB is set up for a Raft log, and what its errors mean.
 
 use std::io::{self, ErrorKind};
+use std::path::Path;
 
 use torus_rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, Options,
+    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
+    Options,
 };
 
 pub(super) const LOG: &str = "raft_log";
@@ -53,6 +55,20 @@ fn family(cache: &Cache) -> Options {
     options.set_level_zero_slowdown_writes_trigger(64);
     options.set_level_zero_stop_writes_trigger(256);
     options
+}
+
+/// Takes no lock, and changes nothing.
+pub(super) fn open_for_reading(dir: &Path) -> io::Result<DB> {
+    // A crash may have come before the column families were created.
+    let families = DB::list_cf(&options(), dir).map_err(with_kind)?;
+    DB::open_cf_for_read_only(&options(), dir, families, false).map_err(with_kind)
+}
+
+/// The number below which RocksDB ignores and deletes write-ahead logs (`DBImpl::FindObsoleteFiles` in
+/// db/db_impl/db_impl_files.cc).
+pub(super) fn first_wal(db: &DB) -> io::Result<u64> {
+    let first = db.property_int_value("rocksdb.min-log-number-to-keep").map_err(with_kind)?;
+    first.ok_or_else(|| io::Error::other("RocksDB does not name its first write-ahead log"))
 }
 
 /// The error with the kind of its cause, on which the next step depends. RocksDB names the cause only in the text

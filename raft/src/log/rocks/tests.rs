@@ -125,8 +125,12 @@ fn whatever_follows_the_last_sync_is_dropped() {
 
 #[test]
 fn a_torn_manifest_is_cut_back() {
-    for tail in [torn_record(), vec![0; 5000], [vec![0; 50], torn_record()].concat()] {
+    let tails = [torn_record(), vec![0; 5000], [vec![0; 50], torn_record()].concat()];
+    for (tail, has_record) in tails.iter().flat_map(|tail| [(tail, true), (tail, false)]) {
         let log = Log::new();
+        if !has_record {
+            fs::remove_file(log.dir().join(acknowledged::NAME)).unwrap();
+        }
         edit(&log.manifest(), |bytes| bytes.extend(tail));
         log.assert_sound(100);
     }
@@ -167,6 +171,33 @@ fn the_loss_of_a_synced_write_is_damage_wherever_it_is() {
         edit(&log.wal(), loss);
         log.assert_damaged();
     }
+}
+
+#[test]
+fn zeros_that_rocksdb_would_skip_are_damage() {
+    let log = Log::new();
+    let open = Rocks::writable(Lock::take(&log.dir()).unwrap()).unwrap();
+    let first = log.wal();
+    open.write(&[Change::PutValue { name: "vote", value: &[2] }], true).unwrap();
+    append(&open, 100..101);
+    // The vote keeps the first write-ahead log in use.
+    open.db.flush_cf(open.log().unwrap()).unwrap();
+    append(&open, 101..102);
+    drop(open);
+    assert_ne!(first, log.wal());
+    edit(&first, |bytes| bytes.fill(0));
+    log.assert_damaged();
+}
+
+#[test]
+fn a_record_that_an_older_version_has_left_alone_excuses_nothing() {
+    let log = Log::new();
+    let record = log.dir().join(acknowledged::NAME);
+    let stale = fs::read(&record).unwrap();
+    append(&*log.open().unwrap(), 100..110);
+    fs::write(record, stale).unwrap();
+    edit(&log.wal(), spoil(5000));
+    log.assert_damaged();
 }
 
 #[test]
@@ -242,7 +273,8 @@ fn assert_rewritten(lose: impl FnOnce(&Log)) {
     assert!(open.tend().unwrap());
     lose(&log);
     assert!(!open.tend().unwrap(), "{:?}", log.names());
-    let open = open.rewrite().unwrap();
+    open.copy().unwrap();
+    let open = open.switch_to_copy().unwrap();
     assert!(open.tend().unwrap());
     append(&*open, 110..111);
     drop(open);
@@ -265,7 +297,7 @@ fn an_open_log_writes_lost_files_again() {
 #[test]
 fn spares_follow_the_files_that_are_needed() {
     let log = Log::new();
-    let open = Rocks::writable(&log.dir()).unwrap();
+    let open = Rocks::writable(Lock::take(&log.dir()).unwrap()).unwrap();
     let first = log.files().spares;
     append(&open, 100..110);
     open.db.flush_cf(open.log().unwrap()).unwrap();
