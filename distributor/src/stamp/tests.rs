@@ -111,7 +111,7 @@ async fn lost_fences_return_before_a_writer_is_served_and_are_no_step_back() {
     world.open_volume(&first).await;
     drop(session);
     let disk = disk.after_crash(0);
-    disk.remove(&DataFile::Fences.path(Path::new("/data"))).unwrap();
+    disk.remove(&DataFile::FormerFences.path(Path::new("/data"))).unwrap();
     let (store, fences) = store_on(&disk, 4096);
     let refused = Keeper::new(Arc::new(store), fences).fence(volume(1), Epoch(1));
     assert_eq!(refused, Err(Refusal::Unchecked));
