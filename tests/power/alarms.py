@@ -9,10 +9,17 @@ from errors import Violation
 from hosts import CLIENT
 from waiting import in_background
 
-FALSE_PROBLEMS = {"data-damaged", "blocks-not-found", "metadata-differs", "store-failed", "old-backup-damaged"}
+FALSE_PROBLEMS = {
+    "data-damaged",
+    "blocks-not-found",
+    "metadata-differs",
+    "store-failed",
+    "file-lost",
+    "old-backup-damaged",
+}
 # The problem of a restored disk has no code of its own.
 FALSE_MESSAGE = "earlier state of its disk"
-FALSE_LINES = ["gone back in time", "is damaged", "flipped bit", "panicked"]
+FALSE_LINES = ["gone back in time", "is damaged", "metadata-damaged", "flipped bit", "panicked"]
 
 
 @contextmanager
@@ -50,4 +57,3 @@ def check_undamaged(cluster: Cluster) -> None:
     scrub = cluster.must("scrub")
     if scrub["damaged_copies"] or scrub["lost_blocks"]:
         raise Violation(f"a scrub finds damage: {scrub}")
-    check_logs(cluster)

@@ -26,13 +26,15 @@ class SavedHost:
         self._copy = cluster.hosts.folder / "saved"
         system.run("cp", "-a", self._original, self._copy)
 
-    def tear(self, pattern: str) -> None:
-        """Appends a torn record to the newest such file of the copy. Real cuts do that too, but only now and then."""
+    def tear(self, seed: int) -> str:
+        """Appends a torn record to a file of the copy, as real cuts do only now and then. Returns a description."""
+        pattern = APPENDED_FILES[(seed - 1) % len(APPENDED_FILES)]
         files = sorted((self._copy / "metadata" / "log").glob(pattern))
         if not files:
             raise RigError(f"the metadata has no file {pattern}")
         with files[-1].open("ab") as file:
             file.write(TORN_RECORD)
+        return f"a torn {files[-1].name}"
 
     def restore(self) -> None:
         shutil.rmtree(self._original)

@@ -29,7 +29,7 @@ class Scenario:
 SCENARIOS = {
     "starts": Scenario(starts.run, short_rounds=20, long_rounds=1000, rounds_per_seed=250),
     "second-cut": Scenario(second_cut.run, short_rounds=8, long_rounds=200, rounds_per_seed=100),
-    "recover": Scenario(recover.run, short_rounds=4, long_rounds=150, rounds_per_seed=150),
+    "recover": Scenario(recover.run, short_rounds=4, long_rounds=150, rounds_per_seed=75),
     "backups": Scenario(backups.run, short_rounds=2, long_rounds=20, rounds_per_seed=10),
     "stays-off": Scenario(stays_off.run, short_rounds=2, long_rounds=30, rounds_per_seed=5),
     "first-day": Scenario(first_day.run, short_rounds=0, long_rounds=20, rounds_per_seed=5),
@@ -60,6 +60,7 @@ def run_trial(name: str, settings: Settings, seed: int, rounds: int, logs: Path)
     trial = Trial(settings, seed, rounds, logs)
     try:
         SCENARIOS[name].run(trial)
+        trial.check_programs()
     except (Violation, RigError) as error:
         verdict = "VIOLATION" if isinstance(error, Violation) else "PROVES NOTHING"
         print(f"{verdict}: {name} ({', '.join(trial.description)}), round {trial.round}: {error}")

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import system
+from alarms import check_logs
 from cluster import Cluster
 from disks import MIB, Disks
 from hosts import CLIENT, Hosts
@@ -80,7 +81,13 @@ class Trial:
             watchdog.start()
             yield index
             watchdog.cancel()
+            self.check_programs()
+
+    def check_programs(self) -> None:
+        """In any scenario, no program may end by itself or raise a false alarm."""
+        assert self._cluster
         self._cluster.check_running()
+        check_logs(self._cluster)
 
     def summary(self) -> str:
         assert self._cluster

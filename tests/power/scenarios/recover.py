@@ -5,7 +5,7 @@ Running the command again must bring back the metadata, and the steps of docs/re
 
 from cluster import Cluster
 from disks import MIB
-from each_flush import APPENDED_FILES, SavedHost
+from each_flush import SavedHost
 from errors import Violation
 from hosts import CLIENT
 from trial import Trial
@@ -34,7 +34,7 @@ def run(trial: Trial) -> None:
     hosts.boot([SURVIVOR])
     cluster.environment["TORUS_CLUSTER"] = cluster.address(SURVIVOR)
     saved = SavedHost(cluster, SURVIVOR)
-    saved.tear(trial.dice.choice(APPENDED_FILES))
+    trial.description.append(saved.tear(trial.seed))
 
     flushes = saved.flushes_of(lambda: _recover(cluster), trial.dice)
     for index in trial.rounds():

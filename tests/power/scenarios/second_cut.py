@@ -1,7 +1,7 @@
 """A cut has torn a file of the metadata, and the power fails again in the next start. The daemon must still start."""
 
 from disks import MIB
-from each_flush import APPENDED_FILES, SavedHost
+from each_flush import SavedHost
 from trial import Trial
 
 HOST = 1
@@ -15,9 +15,7 @@ def run(trial: Trial) -> None:
     hosts.cut([HOST])
     hosts.boot([HOST])
     saved = SavedHost(cluster, HOST)
-    pattern = APPENDED_FILES[(trial.seed - 1) % len(APPENDED_FILES)]
-    trial.description.append(f"a torn {pattern}")
-    saved.tear(pattern)
+    trial.description.append(saved.tear(trial.seed))
 
     flushes = saved.flushes_of(lambda: cluster.start_and_wait(HOST), trial.dice)
     for _ in trial.rounds():
