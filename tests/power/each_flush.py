@@ -13,7 +13,7 @@ from errors import RigError
 # A record of RocksDB's logs has a checksum, a length and a type (db/log_format.h). Its second sector was lost.
 TORN_RECORD = struct.pack("<IHB", 0x5EED5EED, 200, 1) + b"\1" * 60 + bytes(140)
 # The files that RocksDB appends to.
-APPENDED_FILES = ["*.log", "MANIFEST-*"]
+APPENDED_FILES = ["*.log", "MANIFEST-*[0-9]"]
 
 
 class SavedHost:
