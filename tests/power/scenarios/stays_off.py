@@ -67,19 +67,19 @@ def run(trial: Trial) -> None:
 
 
 def _cut_under_load(cluster: Cluster, writers: list[Writer], torn: int, slow: int | None) -> int:
-    """Returns how many hosts may fail, as of just before the cut."""
+    """Returns how many hosts may fail, as of just before the cut or the slow disk."""
     hosts = cluster.hosts
     for writer in writers:
         writer.start(only_commits=True)
-    if slow:
-        # The writers go on without that host.
-        hosts.disks.set_flush_time(slow, 700)
-        time.sleep(5)
-        hosts.disks.set_flush_time(slow)
     # So the cut finds writes of several volumes in the cache of this disk.
     hosts.disks.set_flush_time(torn, 40)
     time.sleep(0.5)
     may_fail: int = cluster.must("status")["hosts"]["may_fail"]
+    if slow:
+        # The writers go on without that host, and `status` no longer counts on it. After the boot it is well again.
+        hosts.disks.set_flush_time(slow, 700)
+        time.sleep(5)
+        hosts.disks.set_flush_time(slow)
     hosts.cut(hosts.all, flush=2)
     hosts.disks.set_flush_time(torn)
     for writer in writers:
