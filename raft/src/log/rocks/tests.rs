@@ -14,6 +14,8 @@ fn torn_record() -> Vec<u8> {
     [&[1, 2, 3, 4, 200, 0, 1][..], &[1; 60], &[0; 140]].concat()
 }
 
+type Edit = Box<dyn FnOnce(&mut Vec<u8>)>;
+
 /// The folder of a log, which is in a folder of its own.
 struct Log(TempDir);
 
@@ -106,7 +108,7 @@ fn spoil(from_end: usize) -> impl FnOnce(&mut Vec<u8>) {
 
 #[test]
 fn whatever_follows_the_last_sync_is_dropped() {
-    let tears: [Box<dyn FnOnce(&mut Vec<u8>)>; 5] = [
+    let tears: [Edit; 5] = [
         Box::new(|bytes| bytes.extend(torn_record())),
         Box::new(|bytes| bytes.extend([0; 100_000])),
         Box::new(|bytes| bytes.truncate(bytes.len() - 150)),
@@ -159,7 +161,7 @@ fn a_start_that_was_cut_after_it_began_a_new_write_ahead_log_is_repeated() {
 
 #[test]
 fn the_loss_of_a_synced_write_is_damage_wherever_it_is() {
-    let losses: [Box<dyn FnOnce(&mut Vec<u8>)>; 4] = [
+    let losses: [Edit; 4] = [
         Box::new(spoil(30_000)),
         // The last synced write, with nothing after it.
         Box::new(|bytes| bytes.truncate(bytes.len() - 500)),
@@ -202,7 +204,7 @@ fn a_record_that_an_older_version_has_left_alone_excuses_nothing() {
 
 #[test]
 fn a_manifest_that_has_lost_its_synced_end_is_damaged() {
-    let losses: [Box<dyn FnOnce(&mut Vec<u8>)>; 2] =
+    let losses: [Edit; 2] =
         [Box::new(spoil(12)), Box::new(|bytes| bytes.truncate(bytes.len() - 1))];
     for loss in losses {
         let log = Log::new();
