@@ -3,12 +3,14 @@
 //! Nothing is written to a directory that has taken the place of the locked one, as after an unmount, nor to a store that
 //! has lost its blocks.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use strum::IntoEnumIterator;
 
 use crate::data_file::Source;
-use crate::{DataFile, Error, FenceTable, PeerIdentity, spare};
+use crate::{DataFile, Error, FenceTable, Inode, PeerIdentity, spare};
 
 /// Looks after the files of a data directory. Its calls block the thread.
 pub struct Custodian {
@@ -16,11 +18,18 @@ pub struct Custodian {
     fences: OnceLock<Arc<FenceTable>>,
     /// Set when the file system has refused a hard link.
     lacks_links: OnceLock<()>,
+    /// The tables that the store has open.
+    tables: Mutex<BTreeMap<DataFile, Inode>>,
 }
 
 impl Custodian {
     pub fn new(identity: Arc<PeerIdentity>) -> Self {
-        Self { identity, fences: OnceLock::new(), lacks_links: OnceLock::new() }
+        Self {
+            identity,
+            fences: OnceLock::new(),
+            lacks_links: OnceLock::new(),
+            tables: Mutex::default(),
+        }
     }
 
     pub fn identity(&self) -> &Arc<PeerIdentity> {
@@ -52,7 +61,7 @@ impl Custodian {
             Source::Unneeded | Source::Nowhere => unreachable!("{file:?} is never restored"),
         }
         let path = self.identity.path(file);
-        tracing::warn!("{} was deleted or cut short; wrote it again", path.display());
+        tracing::warn!("{} was deleted, replaced or cut short; wrote it again", path.display());
         Ok(())
     }
 
@@ -66,7 +75,7 @@ impl Custodian {
     }
 
     fn is_lost(&self, file: DataFile) -> Result<bool, Error> {
-        let Self { identity, fences, lacks_links } = self;
+        let Self { identity, fences, lacks_links, .. } = self;
         if !identity.is_in_place()?
             || file.is_in_store() && (fences.get().is_none() || !identity.has(DataFile::Data)?)
         {
@@ -75,14 +84,23 @@ impl Custodian {
         Ok(match file.source() {
             Source::Memory => identity.has_lost(file)?,
             Source::Table(_) if lacks_links.get().is_some() => false,
-            Source::Spare(other) | Source::Table(other) => {
-                !identity.has(file)? && identity.has(other)?
-            }
+            Source::Spare(spare) => self.names_of(file, spare)? == [false, true],
+            Source::Table(table) => self.names_of(table, file)? == [true, false],
             Source::FenceTable => {
                 fences.get().map_or(Ok(false), |it| it.has_lost(&identity.path(file)))?
             }
             Source::Unneeded | Source::Nowhere => false,
         })
+    }
+
+    /// Whether its own name and that of its spare lead to the table that the store has open. That is the one which was
+    /// seen first: another file may take one of the names later.
+    fn names_of(&self, table: DataFile, spare: DataFile) -> Result<[bool; 2], Error> {
+        let found = [self.identity.inode(table)?, self.identity.inode(spare)?];
+        // If there is a spare, it was linked to the table when the store was opened.
+        let Some(first) = found[1].or(found[0]) else { return Ok([false; 2]) };
+        let open = *self.tables.lock().entry(table).or_insert(first);
+        Ok(found.map(|inode| inode == Some(open)))
     }
 
     fn add_spare(&self, table: DataFile, name: DataFile) -> Result<(), Error> {

@@ -37,8 +37,9 @@ pub enum DataFile {
     Superblock,
     /// The store counts as one from the past, and catches up.
     Stamp,
-    /// Its loss is not noticed. Recoveries then trust this store again about the blocks that it lacks.
+    /// Either of these two counts.
     LostNames,
+    SpareLostNames,
     /// The metadata has the epoch of each volume.
     Fences,
     /// The same file, under the name that it has until no daemon can go back to a version before feature level 11.
@@ -82,6 +83,7 @@ impl DataFile {
             Self::Superblock => (STORE, "superblock", Source::Memory),
             Self::Stamp => (STORE, "stamp", Source::Memory),
             Self::LostNames => (STORE, "lost-names", Source::Memory),
+            Self::SpareLostNames => (STORE, "spare-lost-names", Source::Memory),
             Self::Fences => (STORE, "fences", Source::FenceTable),
             Self::FormerFences => (STORE, "fence-current.log", Source::FenceTable),
         }

@@ -176,6 +176,11 @@ impl PeerIdentity {
         contents.get(&file).map_or(Ok(()), |it| replace_file(&*self.disk, &self.path(file), it))
     }
 
+    pub(crate) fn inode(&self, file: DataFile) -> Result<Option<Inode>, Error> {
+        let path = self.path(file);
+        self.disk.inode(&path).map_err(Error::io("access", &path))
+    }
+
     pub(crate) fn has(&self, file: DataFile) -> Result<bool, Error> {
         let path = self.path(file);
         self.disk.exists(&path).map_err(Error::io("access", &path))

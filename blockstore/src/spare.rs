@@ -2,19 +2,20 @@
 //!
 //! A spare is a hard link. So it is never out of date, also after a version that does not know it has used the store.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::path::Path;
 
 use strum::IntoEnumIterator;
 
 use crate::data_file::Source;
-use crate::{DataFile, Error, PeerIdentity};
+use crate::{DataFile, Disk, Error, PeerIdentity};
 
-/// Gives the tables of a store that is being opened their names back.
+/// Tables are compared in parts of this many bytes.
+const PART: usize = 1 << 20;
+
+/// Gives the tables of a store that is being opened their names back. Fails if a table and its spare differ, as either may
+/// be the current one.
 pub(crate) fn restore_tables(identity: &PeerIdentity) -> Result<(), Error> {
-    let inode = |file| {
-        let path = identity.path(file);
-        identity.disk().inode(&path).map_err(Error::io("access", &path))
-    };
     for table in DataFile::iter() {
         let Source::Spare(spare) = table.source() else { continue };
         if !identity.has(spare)? {
@@ -23,14 +24,38 @@ pub(crate) fn restore_tables(identity: &PeerIdentity) -> Result<(), Error> {
         if !identity.has(table)? {
             tracing::warn!("{} is missing; restoring it", identity.path(table).display());
             link(identity, spare, table)?;
-        } else if inode(table)? != inode(spare)? {
-            // The directory was copied without its links, so the next write would leave the spare behind.
+        } else if identity.inode(table)? != identity.inode(spare)? {
             let (disk, path, dir) = (identity.disk(), identity.path(spare), identity.block_dir());
+            let are_equal = are_equal(&**disk, &identity.path(table), &path);
+            if !are_equal.map_err(Error::io("compare", &path))? {
+                let what =
+                    "it differs from its table, so one of the two was replaced; move that one away";
+                return Err(Error::Damaged { path, what });
+            }
+            // The directory was copied without its links, so the next write would leave the spare behind.
             disk.remove(&path).map_err(Error::io("remove", &path))?;
             disk.sync_dir(&dir).map_err(Error::io("sync", &dir))?;
         }
     }
     Ok(())
+}
+
+fn are_equal(disk: &dyn Disk, one: &Path, other: &Path) -> io::Result<bool> {
+    let (one, other) = (disk.open(one)?, disk.open(other)?);
+    let length = one.length()?;
+    if length != other.length()? {
+        return Ok(false);
+    }
+    for offset in (0..length).step_by(PART) {
+        let count = usize::try_from(length - offset).map_or(PART, |rest| rest.min(PART));
+        let (mut ones, mut others) = (vec![0; count], vec![0; count]);
+        one.read_at(offset, &mut ones)?;
+        other.read_at(offset, &mut others)?;
+        if ones != others {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Whether a file exists under its own name, or under that of its spare.
@@ -42,9 +67,12 @@ pub(crate) fn has_any_name(identity: &PeerIdentity, file: DataFile) -> Result<bo
     }
 }
 
-/// Durably gives `file` the further name `name`.
+/// Durably gives `file` the further name `name`. Another file of that name is moved aside.
 pub(crate) fn link(identity: &PeerIdentity, file: DataFile, name: DataFile) -> Result<(), Error> {
     let (disk, path, dir) = (identity.disk(), identity.path(name), identity.block_dir());
+    if identity.has(name)? {
+        disk.rename(&path, &path.with_extension("replaced")).map_err(Error::io("rename", &path))?;
+    }
     disk.link(&identity.path(file), &path).map_err(Error::io("create", &path))?;
     disk.sync_dir(&dir).map_err(Error::io("sync", &dir))
 }

@@ -60,7 +60,7 @@ impl Daemon {
         store.save_damage(&[block(1)]).unwrap();
         store.save_scrub(&ScrubPosition::default()).unwrap();
         fences.raise(volume(), Epoch(2)).unwrap();
-        for file in [DataFile::Authority, DataFile::LostNames] {
+        for file in [DataFile::Authority, DataFile::LostNames, DataFile::SpareLostNames] {
             custodian.identity.replace(file, b"text".to_vec()).unwrap();
         }
         custodian.rename_fences().unwrap();
@@ -118,6 +118,7 @@ fn no_crash_after_the_loss_of_a_file_loses_blocks() {
             for seed in 0..4 {
                 let next = Daemon::start(&disk.after_crash(seed)).unwrap();
                 next.assert_has(&[block(1), piece()]);
+                assert!(next.store.may_hide_blocks(), "{file:?}");
                 assert_eq!(next.custodian.identity.peer(), daemon.custodian.identity.peer());
                 assert!(next.fences.newest(volume()) == Epoch(2) || !next.fences.is_complete());
             }
@@ -180,6 +181,28 @@ fn a_spare_that_is_only_a_copy_is_replaced() {
     let disk = disk.after_crash(0);
     disk.remove(&path(DataFile::Seals)).unwrap();
     Daemon::start(&disk).unwrap().assert_has(&[block(1), block(2)]);
+}
+
+#[test]
+fn a_file_that_takes_a_name_of_a_table_costs_no_blocks() {
+    for file in [DataFile::Seals, DataFile::SpareSeals] {
+        let (disk, daemon) = Daemon::with_all_files();
+        let outdated = disk.content(&path(file));
+        daemon.store.put(block(2), &[2; 100]).unwrap();
+        daemon.store.write_back().unwrap();
+        for content in [&outdated[..], &[]] {
+            replace_file(&disk, &path(file), content).unwrap();
+            let stopped = disk.after_crash(0);
+            let error = Daemon::start(&stopped).err().unwrap().to_string();
+            assert!(error.contains("spare-seals is damaged: it differs from its table"), "{error}");
+            stopped.remove(&path(file)).unwrap();
+            Daemon::start(&stopped).unwrap().assert_has(&[block(1), block(2)]);
+
+            assert_eq!(daemon.custodian.lost().unwrap(), [file]);
+            daemon.restore_all().unwrap();
+            Daemon::start(&disk.after_crash(0)).unwrap().assert_has(&[block(1), block(2)]);
+        }
+    }
 }
 
 #[test]

@@ -46,9 +46,10 @@ enum Rank {
 
 /// Whether the intent log has ever had a damaged entry.
 pub(super) fn has_lost_names(identity: &PeerIdentity) -> Result<bool, Error> {
-    let exists = identity.has(DataFile::LostNames)?;
+    let exists = identity.has(DataFile::LostNames)? || identity.has(DataFile::SpareLostNames)?;
     if exists {
         identity.remember(DataFile::LostNames, LOST_NAMES.to_vec());
+        identity.remember(DataFile::SpareLostNames, LOST_NAMES.to_vec());
     }
     Ok(exists)
 }
