@@ -111,7 +111,7 @@ fn deleted_log_files_lose_nothing_whether_the_daemon_runs_or_not() {
 /// Three daemons with the volume `precious`. The founder has no `--join`, so it needs its own list of the others.
 fn three_daemons(replication: usize) -> Cluster {
     let options = ClusterOptions { replication, size: "256MiB", ..Default::default() };
-    let mut cluster = Cluster::start(&options);
+    let cluster = Cluster::start(&options);
     cluster.fill("precious", 2, "a");
     wait_for_equal_members(&cluster);
     wait_until("the founder has noted the others", BOUND, || {
