@@ -108,7 +108,7 @@ fn the_disk_of_another_cluster_is_recognised_without_a_write() {
     let peer = other.sh("torusctl disk list --json | jq -r .disks[0].uuid");
     let files = other
         .sh("systemctl stop torusd; cp -a /var/lib/torus data; find data -size +1M -delete; pwd");
-    for (kind, dir) in [("ext4", "."), ("xfs", "my disks/b"), ("btrfs", "var/lib/torus")] {
+    for (kind, dir) in [("ext4", "."), ("xfs", "my disks/b"), ("btrfs", "@/var/lib/torus")] {
         let drive = host.drive(kind);
         host.sh(&format!(
             "mkfs.{kind} -q {drive}; mount {drive} /srv; mkdir -p '/srv/{dir}'

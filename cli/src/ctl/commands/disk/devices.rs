@@ -39,6 +39,7 @@ pub(super) struct Device {
     pub(super) partlabel: Option<String>,
     #[serde(rename = "tran")]
     transport: Option<String>,
+    pub(super) wwn: Option<String>,
     #[serde(flatten)]
     pub(super) drive: Drive,
     /// Its partitions, and the devices that are built on it.
@@ -56,6 +57,12 @@ pub(super) fn below<'a>(all: &'a [Device], number: &'a str) -> impl Iterator<Ite
     all.iter().filter(|disk| disk.tree().iter().any(|it| it.number == number.trim()))
 }
 
+/// Whether the device with this number, or one below it, is reached over the network. DRBD is shown above its local disk.
+pub(super) fn needs_network(all: &[Device], number: &str) -> bool {
+    let leads_to_it = |device: &&Device| device.tree().iter().any(|upper| upper.number == number);
+    all.iter().flat_map(Device::tree).filter(leads_to_it).any(Device::is_remote)
+}
+
 pub(super) fn drives_of(all: &[Device], number: &str) -> Vec<Drive> {
     below(all, number).map(|disk| disk.drive.clone()).collect()
 }
@@ -69,8 +76,7 @@ pub(super) fn number_at(path: &Path) -> Option<String> {
 }
 
 fn list(path: Option<&Path>) -> Result<Vec<Device>, Failure> {
-    let columns =
-        "--output=NAME,TYPE,MAJ:MIN,SIZE,RO,ROTA,MOUNTPOINT,PARTUUID,PARTLABEL,TRAN,MODEL,SERIAL";
+    let columns = "--output=NAME,TYPE,MAJ:MIN,SIZE,RO,ROTA,MOUNTPOINT,PARTUUID,PARTLABEL,TRAN,WWN,MODEL,SERIAL";
     let options = ["--json", "--bytes", "--paths", columns].map(OsStr::new);
     parse(&service::run("lsblk", options.into_iter().chain(path.map(Path::as_os_str)))?)
 }
@@ -118,8 +124,14 @@ impl Device {
         self.path.strip_prefix("/dev").is_ok_and(|name| name.to_string_lossy().starts_with(driver))
     }
 
-    /// Whether this whole disk is reached over the network.
-    pub(super) fn is_remote(&self) -> bool {
+    /// Whether both are paths to one drive, as without multipathd. The namespaces of an NVMe drive share its serial number.
+    pub(super) fn is_path_to(&self, other: &Self) -> bool {
+        self.number != other.number
+            && self.wwn.is_some()
+            && (&self.wwn, &self.drive, self.size) == (&other.wwn, &other.drive, other.size)
+    }
+
+    fn is_remote(&self) -> bool {
         // lsblk says "nvme" for all NVMe disks, and nothing for other drivers (`get_transport` in util-linux's lsblk.c).
         matches!(self.transport.as_deref(), Some("iscsi" | "fcoe"))
             || REMOTE.iter().any(|driver| self.is_of(driver))
@@ -188,6 +200,17 @@ pub(super) mod tests {
         assert!(is_remote("sdb", Some("iscsi")) && is_remote("sdb", Some("fcoe")));
         assert!(is_remote("rbd0", None) && is_remote("etherd/e1.0", None));
         assert!(!is_remote("sdb", Some("sata")) && !is_remote("vdb", None));
+    }
+
+    #[test]
+    fn a_device_needs_the_network_if_one_on_its_way_does() {
+        let replicated =
+            device("sdb1", "part", &[device("drbd0", "disk", &[device("lv", "lvm", &[])])]);
+        let all = [device("sdb", "disk", &[replicated, device("sdb2", "part", &[])])];
+        assert_eq!(
+            ["drbd0", "lv", "sdb2"].map(|name| needs_network(&all, name)),
+            [true, true, false]
+        );
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl Format {
         service::run(&format!("mkfs.{kind}"), ["-V"])
             .map_err(|failure| failure.with_hint(format!("install the tools for {kind}")))?;
         fstab::check_writable()?;
-        let is_remote = devices::below(&survey.devices, &device.number).any(Device::is_remote);
+        let is_remote = devices::needs_network(&survey.devices, &device.number);
         let drives = devices::drives_of(&survey.devices, &device.number);
         let line = fstab::Line { uuid: Uuid::new_v4(), kind, is_remote };
         Ok(Self { device, drives, content, line })

@@ -205,11 +205,17 @@ impl Reader {
 fn search_btrfs(device: &Path) -> Result<Vec<Identity>, Failure> {
     let copies = tempfile::tempdir()?;
     let restore = |options: &[&str], pattern: &str| {
-        let options = ["restore"].iter().chain(options).copied().chain(["--path-regex", pattern]);
+        let options = ["restore", "--snapshots"]
+            .iter()
+            .chain(options)
+            .copied()
+            .chain(["--path-regex", pattern]);
         service::run("btrfs", options.map(Path::new).chain([device, copies.path()]))
     };
     let name = "/[^/]*";
-    let pattern = format!("^({name}){{0,{DEPTH}}}({name}|{name}{HINT}[^/]*{name})?$");
+    // The root of a system is usually a subvolume like `@`, and after a rollback a snapshot.
+    let depth = DEPTH + 1;
+    let pattern = format!("^({name}){{0,{depth}}}({name}|{name}{HINT}[^/]*{name})?$");
     let prefix = format!("Restoring {}", copies.path().display());
     let mut directories: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
     for line in restore(&["--dry-run", "-vv"], &pattern)?.lines() {

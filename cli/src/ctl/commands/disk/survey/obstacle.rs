@@ -34,6 +34,8 @@ pub(crate) enum Obstacle {
         part: PathBuf,
         holder: Holder,
     },
+    /// The same drive is in use under this name.
+    OtherPath(PathBuf),
     /// Something has claimed it that this process cannot see.
     Busy,
     Member {
@@ -113,6 +115,7 @@ impl Obstacle {
             | Self::TooSmall(_)
             | Self::OnNbd
             | Self::Mounted { .. }
+            | Self::OtherPath(_)
             | Self::Busy
             | Self::Unknown(_) => return None,
         })
@@ -135,6 +138,9 @@ impl fmt::Display for Obstacle {
             }
             Self::Open { part, holder: Holder::Loop(upper) } => {
                 write!(f, "{} is below the loop device {}", part.display(), upper.display())
+            }
+            Self::OtherPath(used) => {
+                write!(f, "it is another path to {}, which is in use", used.display())
             }
             Self::Busy => f.write_str("the kernel or a program is using it"),
             Self::Member { part, signature, membership } => {

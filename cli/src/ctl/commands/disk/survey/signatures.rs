@@ -43,6 +43,10 @@ pub(super) fn of(device: &Path) -> Result<Vec<Signature>, Failure> {
     }
     let options = ["--json", "--output=TYPE,UUID,LABEL,USAGE"].map(Path::new);
     let json = service::run("wipefs", options.into_iter().chain([device]))?;
+    // Before util-linux 2.37, an empty table is no text at all.
+    if json.trim().is_empty() {
+        return Ok(Vec::new());
+    }
     let mut signatures = serde_json::from_str::<Found>(&json)?.signatures;
     // Some formats repeat theirs.
     signatures.dedup();

@@ -34,6 +34,15 @@ pub(super) fn present_use(device: &Device, all: &[Device], users: &[User]) -> Op
     if devices::below(all, &device.number).any(|disk| disk.is_of("nbd")) {
         return Some(Obstacle::OnNbd);
     }
+    direct_use(device, all, users).or_else(|| {
+        let drive = device.whole(all).unwrap_or(device);
+        let mut paths = all.iter().filter(|other| other.is_path_to(drive));
+        let used = paths.find(|other| direct_use(other, all, users).is_some())?;
+        Some(Obstacle::OtherPath(used.path.clone()))
+    })
+}
+
+fn direct_use(device: &Device, all: &[Device], users: &[User]) -> Option<Obstacle> {
     let tree = device.tree();
     let mounted = tree.iter().find_map(|part| {
         let point = part.mountpoint.clone()?;

@@ -85,6 +85,19 @@ fn a_device_that_the_kernel_uses_is_never_formatted() {
 }
 
 #[test]
+fn a_second_path_to_a_drive_in_use_is_no_copy() {
+    let mut first = device("sdc", "disk", &[]);
+    first.wwn = Some("0x5000".to_owned());
+    let mut second = device("sdd", "disk", &[]);
+    (second.wwn, second.drive) = (first.wwn.clone(), first.drive.clone());
+    let mut paths = [first, second];
+    check_use("sdd", &paths, "", expect!["free"]);
+    check_use("sdd", &paths, "sdc", expect!["it is another path to /dev/sdc, which is in use"]);
+    paths[1].wwn = Some("0x5001".to_owned());
+    check_use("sdd", &paths, "sdc", expect!["free"]);
+}
+
+#[test]
 fn some_devices_are_of_no_use() {
     let check = |disk: &Device, identities: &[Identity], expected: Expect| {
         expected.assert_eq(&text(of(
