@@ -211,6 +211,19 @@ fn rot_before_the_synced_length_never_ends_the_log() {
 }
 
 #[test]
+fn records_behind_the_flaw_of_one_copy_keep_another_from_ending_the_log() {
+    let states = [(BlockState::Open { length: 13824 }, None), (BlockState::Unsettled, Some(13824))];
+    for (state, synced) in states {
+        let rotten_in = |record: usize| {
+            let mut bytes = slot()[..13824].to_vec();
+            bytes[record * 4608 + 1024..][..512].fill(0xa5);
+            copy(state, &bytes, synced)
+        };
+        assert!(!show_end(&[&rotten_in(0), &rotten_in(1)]), "{state:?}");
+    }
+}
+
+#[test]
 fn a_wrong_byte_leaves_the_end_in_doubt_even_if_the_synced_length_lags() {
     for at in (9216..9728).chain((9728..13824).step_by(13)) {
         let mut bytes = slot();
