@@ -230,13 +230,13 @@ impl Examiner {
         let mut count = Count::new(roll, family.volume(), tally, &needs.blocks);
         let log_end = LogEnd { roll, volume: family.volume(), needs: &log };
         log_end.add_to(&mut count).await?;
-        log_end.add_doubt(&self.services, &mut count).await?;
         count.is_log_broken |= is_cut;
         match table_error.or(needs.error) {
             Some(_) if has_inode(&count.waiting) => count.add_gap(Gap::List, None, Vec::new()),
             Some(error) if !has_inode(&count.lost) => return Err(Error::Table(error)),
             _ => {}
         }
+        log_end.add_doubt(&self.services, &mut count).await?;
         Ok(Some(count))
     }
 

@@ -71,11 +71,15 @@ impl LogEnd<'_> {
         let awaited = awaited.await.map_err(|_| Error::Silence)?;
         if !awaited.is_empty() {
             count.add_gap(Gap::LastWrites, None, awaited);
-            // No cut replaces the fence that each block needs.
-            let is_out_of_reach = |peers: &Vec<_>| peers.iter().all(is_silent);
+            // No cut replaces the fence that each open block needs, or a block that must be complete.
+            let is_out_of_reach = |peers: &Vec<PeerId>| {
+                peers.iter().any(is_silent) && !peers.iter().any(|peer| roll.serves_logs(*peer))
+            };
             let can_be_cut = services.view.read().level >= Some(FeatureLevel::CUT_LOG)
-                && !needs.peers.iter().any(is_out_of_reach);
-            count.census.is_end_in_doubt = can_be_cut.then_some(true);
+                && !needs.peers.iter().any(is_out_of_reach)
+                && !needs.blocks.iter().any(|block| count.waiting.contains(*block))
+                && count.census.gap != Some(Gap::List);
+            count.census.end_in_doubt = volume.end_of_windows().filter(|_| can_be_cut);
         }
         Ok(())
     }

@@ -109,7 +109,8 @@ pub enum OpenError {
     /// The copies that were read may be damaged, or are from an earlier state of their disk, and others may have more.
     #[error(
         "the last writes to volume {name:?} may be missing on the peers that answer; start {}, or \
-         give up these writes with 'torusctl volume cut-log {name}'",
+         give up these writes with 'torusctl volume cut-log {name}'; if that is refused, give up \
+         what is lost for good with 'torusctl peer remove --force --lose-data'",
         list(.peers)
     )]
     EndUnknown { name: String, peers: Vec<PeerId> },

@@ -82,9 +82,10 @@ pub struct Census {
     /// Whether a peer was given up that had a copy of the end of the log. Only a writer can replace that.
     #[n(9)]
     pub is_log_exposed: bool,
-    /// `Some(true)` if the peers that answer have the end of the log, but cannot show that it is complete.
+    /// Set if the peers that answer have the end of the log, but cannot show that it is complete. It is the end of the
+    /// windows of that log.
     #[n(10)]
-    pub is_end_in_doubt: Option<bool>,
+    pub end_in_doubt: Option<LogPosition>,
 }
 
 /// Data can still be read without so many more hosts, whichever they are, or without so many disks.

@@ -225,7 +225,7 @@ impl Command {
             | Self::SetMaintenance { .. }
             | Self::ExpireMaintenance { .. } => FeatureLevel(10),
             Self::RecordFindings(all)
-                if all.iter().any(|(_, it)| it.census.is_end_in_doubt.is_some()) =>
+                if all.iter().any(|(_, it)| it.census.end_in_doubt.is_some()) =>
             {
                 FeatureLevel::CUT_LOG
             }

@@ -261,9 +261,17 @@ impl Volume {
         self.findings.as_ref()?.loss.as_ref()
     }
 
-    /// Whether the last census has found that a recovery would wait, and that a cut of the log would end that.
+    /// The end of the last window of the log that follows the head.
+    pub fn end_of_windows(&self) -> Option<LogPosition> {
+        let inode = self.head.as_ref()?.position.inode;
+        let last = self.windows.iter().rfind(|window| window.inode == inode)?;
+        Some(LogPosition { inode, block: BlockIndex(last.first.0 + last.count), offset: 0 })
+    }
+
+    /// Whether a census has found that a recovery of the present log would wait, and that a cut would end that.
     pub fn is_end_in_doubt(&self) -> bool {
-        self.census().is_some_and(|census| census.is_end_in_doubt == Some(true))
+        let doubted = self.census().and_then(|census| census.end_in_doubt);
+        doubted.is_some() && doubted == self.end_of_windows()
     }
 
     /// Whether an operator has accepted that the log may end too early in this block.

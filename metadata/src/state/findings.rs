@@ -1,9 +1,9 @@
 //! Keeps the evidence from which the states of volumes follow.
 
-use torus_blockstore::{BlockIndex, Epoch, PeerId, VolumeId};
+use torus_blockstore::{Epoch, PeerId, VolumeId};
 
 use super::{Change, State};
-use crate::model::{Event, Findings, LogPosition, LostLog, Refusal, StoreReport};
+use crate::model::{Event, Findings, LostLog, Refusal, StoreReport};
 
 impl State {
     pub(super) fn record_findings(
@@ -58,17 +58,11 @@ impl State {
     /// The cut holds only for the present windows, so it covers nothing that is written once the log has moved.
     pub(super) fn cut_log(&mut self, id: VolumeId) -> Result<Change, Refusal> {
         let volume = self.volume_mut(id)?;
-        let inode = volume.head.as_ref().map(|head| head.position.inode);
-        let last = volume.windows.iter().rfind(|window| Some(window.inode) == inode);
-        let end = last.map(|window| LogPosition {
-            inode: window.inode,
-            block: BlockIndex(window.first.0 + window.count),
-            offset: 0,
-        });
+        let end = volume.end_of_windows();
         if end.is_some() && volume.findings.as_ref().is_some_and(|it| it.cut_before == end) {
             return Change::nothing();
         }
-        if end.is_none() || !volume.is_end_in_doubt() {
+        if !volume.is_end_in_doubt() {
             return Err(Refusal::EndNotInDoubt { name: volume.name.clone() });
         }
         let findings = volume.findings.get_or_insert_default();

@@ -4,7 +4,7 @@ use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex};
 
 use super::feeds::{VOLUME, apply};
 use super::script::{parse, prepared};
-use crate::model::{Census, Command, FeatureLevel, Findings, LostLog, Refusal};
+use crate::model::{Census, Command, FeatureLevel, Findings, LogPosition, LostLog, Refusal};
 use crate::state::State;
 
 const CUT: Command = Command::CutLog(VOLUME);
@@ -20,8 +20,10 @@ fn state() -> State {
     State { level: FeatureLevel::OWN, ..prepared(script) }
 }
 
-fn census(is_end_in_doubt: Option<bool>) -> Command {
-    let census = Census { is_end_in_doubt, ..Census::default() };
+const END: LogPosition = LogPosition { inode: INodeIndex(1), block: BlockIndex(4), offset: 0 };
+
+fn census(end_in_doubt: Option<LogPosition>) -> Command {
+    let census = Census { end_in_doubt, ..Census::default() };
     Command::RecordFindings(vec![(VOLUME, Findings { census, ..Findings::default() })])
 }
 
@@ -36,7 +38,7 @@ fn only_a_log_whose_end_is_in_doubt_can_be_cut() {
     let state = &mut state();
     apply(state, census(None)).unwrap();
     assert!(matches!(apply(state, CUT), Err(Refusal::EndNotInDoubt { .. })));
-    apply(state, census(Some(true))).unwrap();
+    apply(state, census(Some(END))).unwrap();
     assert!(!may_cut(state, 1, 0));
     apply(state, CUT).unwrap();
     apply(state, census(None)).unwrap();
@@ -47,7 +49,7 @@ fn only_a_log_whose_end_is_in_doubt_can_be_cut() {
 #[test]
 fn a_cut_covers_no_later_window() {
     let state = &mut state();
-    for command in [census(Some(true)), CUT, census(None), CUT, parse("window 1 1 1 1 4 4")] {
+    for command in [census(Some(END)), CUT, census(None), CUT, parse("window 1 1 1 1 4 4")] {
         apply(state, command).unwrap();
     }
     let blocks = [(1, 3), (1, 4), (3, 0)];
@@ -57,6 +59,15 @@ fn a_cut_covers_no_later_window() {
 
 #[test]
 fn older_members_get_no_census_with_a_doubt() {
-    let levels = [census(None), census(Some(true))].map(|command| command.level());
+    let levels = [census(None), census(Some(END))].map(|command| command.level());
     assert_eq!(levels, [FeatureLevel::STATES, FeatureLevel::CUT_LOG]);
+}
+
+#[test]
+fn a_doubt_ends_when_the_log_has_moved_on() {
+    let state = &mut state();
+    for command in [census(Some(END)), parse("window 1 1 1 1 4 4")] {
+        apply(state, command).unwrap();
+    }
+    assert!(matches!(apply(state, CUT), Err(Refusal::EndNotInDoubt { .. })));
 }

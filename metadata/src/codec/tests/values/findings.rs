@@ -28,7 +28,11 @@ pub(super) fn findings(number: u64) -> Findings {
             lost: number,
             remains,
             is_log_exposed: true,
-            is_end_in_doubt: Some(true),
+            end_in_doubt: Some(LogPosition {
+                inode: INodeIndex(8),
+                block: BlockIndex(7),
+                offset: 0,
+            }),
         },
         loss: Some(Loss { blocks: 6, parts, log: Some(LostLog::Cut), is_acknowledged: true }),
         since: Some((VolumeState::Damaged, number)),
