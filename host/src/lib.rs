@@ -6,6 +6,7 @@ pub mod heap;
 pub mod helpers;
 pub mod interrupt;
 pub mod logging;
+pub mod loops;
 pub mod memory;
 pub mod mounts;
 pub mod open_files;

@@ -63,16 +63,9 @@ pub(super) async fn attach(
     ))
 }
 
-/// Source: Linux, `Documentation/ABI/testing/sysfs-block-loop`.
 fn find(folder: &Folder) -> Result<Option<PathBuf>, Failure> {
-    for entry in fs::read_dir("/sys/block")? {
-        let entry = entry?;
-        let backing = fs::read_to_string(entry.path().join("loop/backing_file"));
-        if backing.is_ok_and(|it| Path::new(it.trim_end()) == file(folder)) {
-            return Ok(Some(Path::new("/dev").join(entry.file_name())));
-        }
-    }
-    Ok(None)
+    let mut loops = torus_host::loops::attached(Path::new("/sys/block"))?.into_iter();
+    Ok(loops.find(|it| Path::new(&it.file) == file(folder)).map(|it| it.device))
 }
 
 pub(super) fn resize(device: &Path, size: u64) -> Result<(), Failure> {

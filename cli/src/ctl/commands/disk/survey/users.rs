@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use torus_client::Failure;
+use torus_host::loops::{self, Loop};
 use torus_host::output;
 
 use crate::ctl::commands::disk::{cannot, devices};
@@ -62,16 +63,11 @@ fn of_processes(top: &Path) -> io::Result<Vec<User>> {
     Ok(users)
 }
 
-/// A loop device that is attached has `loop/backing_file` (the kernel's Documentation/ABI/testing/sysfs-block-loop).
 fn of_loops(top: &Path) -> io::Result<Vec<User>> {
-    let mut users = Vec::new();
-    for entry in fs::read_dir(top)? {
-        let entry = entry?;
-        let Ok(file) = fs::read_to_string(entry.path().join("loop/backing_file")) else { continue };
+    let user = |Loop { device, file }| {
         // The file of a device may have been made anew since.
-        let file = file.trim_end_matches('\n').trim_end_matches(" (deleted)");
-        let holder = Holder::Loop(Path::new("/dev").join(entry.file_name()));
-        users.extend(devices::number_at(Path::new(file)).map(|number| User { number, holder }));
-    }
-    Ok(users)
+        let number = devices::number_at(Path::new(file.trim_end_matches(" (deleted)")))?;
+        Some(User { number, holder: Holder::Loop(device) })
+    };
+    Ok(loops::attached(top)?.into_iter().filter_map(user).collect())
 }
