@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use torus_base::{Run, Setback, Worker, chain};
-use torus_blockstore::{Custodian, DataFile, Error};
-use torus_metadata::{FeatureLevel, FileReport, Observer, UnwrittenFile};
+use torus_blockstore::{Custodian, DataFile, Error, PeerIdentity};
+use torus_metadata::{FeatureLevel, FileReport, Member, Observer, UnwrittenFile};
 
 use crate::reservation;
 use crate::storage::Storage;
@@ -16,17 +17,29 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The time between finding a loss and mending it. `rm -r` fails if files return while it runs.
 const GRACE: Duration = Duration::from_millis(500);
 
-pub(crate) struct Files {
+/// Starts the worker. Returns the custodian, which the store is added to when it is open.
+pub(crate) fn start(
+    identity: &Arc<PeerIdentity>,
+    storage: &Arc<Storage>,
+    member: &Member,
+    stop: &CancellationToken,
+) -> Arc<Custodian> {
+    let custodian = Arc::new(Custodian::new(Arc::clone(identity)));
+    let files = Files {
+        custodian: Arc::clone(&custodian),
+        storage: Arc::clone(storage),
+        member: member.observer(),
+        reported: FileReport::default(),
+    };
+    tokio::spawn(stop.clone().run_until_cancelled_owned(member.workers().drive(files)));
+    custodian
+}
+
+struct Files {
     custodian: Arc<Custodian>,
     storage: Arc<Storage>,
     member: Observer,
     reported: FileReport,
-}
-
-impl Files {
-    pub(crate) fn new(custodian: Arc<Custodian>, storage: Arc<Storage>, member: Observer) -> Self {
-        Self { custodian, storage, member, reported: FileReport::default() }
-    }
 }
 
 impl Worker for Files {

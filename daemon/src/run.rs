@@ -9,7 +9,7 @@ use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use torus_blockstore::{Custodian, Mfile, OsDisk, PeerIdentity};
+use torus_blockstore::{Mfile, OsDisk, PeerIdentity};
 use torus_client::Failure;
 use torus_client::address::Address;
 use torus_distributor::{Identity, PathProber};
@@ -20,7 +20,6 @@ use torus_metadata::{Member, MemberOptions, MemberState};
 use crate::access::Access;
 use crate::advice::SharedError;
 use crate::clocks::Clocks;
-use crate::files::Files;
 use crate::listen::Backends;
 use crate::metadata_disk::METADATA_DIR;
 use crate::monitor::Monitor;
@@ -31,8 +30,8 @@ use crate::registration::PeerOptions;
 use crate::storage::{Storage, StorageOptions};
 use crate::threads::DataThreads;
 use crate::{
-    access, advice, backups, dev, http, listen, metadata_disk, nbd, panics, port, privacy, restart,
-    site, size, threads,
+    access, advice, backups, dev, files, http, listen, metadata_disk, nbd, panics, port, privacy,
+    restart, site, size, threads,
 };
 
 /// Time for open connections to end at shutdown.
@@ -75,8 +74,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 
 async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Result<(), Failure> {
     let stop = interrupt::token()?;
-    let fresh = metadata_disk::peer_without_file(options).await;
-    let identity = Arc::new(PeerIdentity::open(OsDisk::shared(), &options.data_dir, fresh)?);
+    let identity = open_data_dir(options).await?;
     let given = own_address(options, metadata_disk::is_member(&identity)?)?;
     let place = Place::find(options, given).await;
     let address = &place.address;
@@ -126,9 +124,7 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
         thread.spawn(nbd::serve_member(listener, member.state(), storage, stop.clone()))
     });
     let peer_options = peer_options(options, &place);
-    let custodian = Arc::new(Custodian::new(Arc::clone(&identity)));
-    let files = Files::new(Arc::clone(&custodian), Arc::clone(&storage), member.observer());
-    tokio::spawn(stop.clone().run_until_cancelled_owned(member.workers().drive(files)));
+    let custodian = files::start(&identity, &storage, &member, &stop);
     let storage_options = StorageOptions { custodian, size, peer_options };
     let result = tokio::select! {
         result = run_member(&member, &storage, storage_options, data, &stop, &place) => result,
@@ -150,6 +146,11 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     }
     shut_down(member, result.is_ok()).await;
     result
+}
+
+async fn open_data_dir(options: &Options) -> Result<Arc<PeerIdentity>, Failure> {
+    let fresh = metadata_disk::peer_without_file(options).await;
+    Ok(Arc::new(PeerIdentity::open(OsDisk::shared(), &options.data_dir, fresh)?))
 }
 
 fn peer_options(options: &Options, place: &Place) -> PeerOptions {

@@ -7,7 +7,7 @@ use super::group::daemon;
 use super::{Problem, ProblemCode, files};
 use crate::clock::span;
 use crate::metadata::{Daemon, Metadata, handles};
-use crate::status::group::Group;
+use crate::status::group::{Group, Member};
 use crate::status::hosts::{self, Hosts, Machine};
 use crate::status::overview::Store;
 use crate::status::state::State;
@@ -87,30 +87,11 @@ fn of_all(
         };
         let is_own = |address: &String| seen.daemon.address.as_ref() == Some(address);
         let member = group.members.iter().find(|it| is_own(&it.address));
-        let resolves = member.is_none_or(|it| it.resolves);
-        let problem = match store {
-            Some(_) if has_left && *state == State::Down => {
-                Some(of_left(&name, &handle, writes_wait))
-            }
-            _ if *state == State::Unreachable && !resolves => {
-                Some(ProblemCode::PeerUnreachable.problem(format!(
-                    "{name} is up, but its name does not resolve on this host: check DNS or \
-                     /etc/hosts"
-                )))
-            }
-            _ if matches!(state, State::Starting | State::Isolated)
-                && member.is_some_and(|it| it.is_exhausted) =>
-            {
-                Some(ProblemCode::PeerDown.problem(format!(
-                    "{name} counts as down until it can store metadata: free some space on its disk"
-                )))
-            }
-            _ => match member.and_then(|it| it.files.irreplaceable.as_ref()) {
-                Some(path) if *state == State::Failed => {
-                    Some(files::irreplaceable(&name, &handle, path, may_remove))
-                }
-                _ => of_absent(may_remove, &name, &handle, &seen.daemon, state),
-            },
+        let problem = if store.is_some() && has_left && *state == State::Down {
+            Some(of_left(&name, &handle, writes_wait))
+        } else {
+            let reported = member.and_then(|it| of_member(may_remove, &name, &handle, it, state));
+            reported.or_else(|| of_absent(may_remove, &name, &handle, &seen.daemon, state))
         };
         let absent = together.iter().filter(|it| is_host || it.daemon == seen.daemon);
         let absent = absent.filter_map(|it| it.daemon.peer()).collect();
@@ -126,6 +107,30 @@ fn of_all(
         }));
     }
     problems
+}
+
+/// The problem of an absent daemon, if its member shows the cause.
+fn of_member(
+    may_remove: bool,
+    name: &str,
+    handle: &str,
+    member: &Member,
+    state: &State,
+) -> Option<Problem> {
+    Some(match state {
+        State::Unreachable if !member.resolves => ProblemCode::PeerUnreachable.problem(format!(
+            "{name} is up, but its name does not resolve on this host: check DNS or /etc/hosts"
+        )),
+        State::Starting | State::Isolated if member.is_exhausted => {
+            ProblemCode::PeerDown.problem(format!(
+                "{name} counts as down until it can store metadata: free some space on its disk"
+            ))
+        }
+        State::Failed => {
+            files::irreplaceable(name, handle, member.files.irreplaceable.as_ref()?, may_remove)
+        }
+        _ => return None,
+    })
 }
 
 /// Whether the peers that are up are known to lack data, which an absent one may have.
