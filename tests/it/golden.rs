@@ -33,6 +33,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("homes", Part::Homes),
     ("intent-log", Part::Homes),
     ("history", Part::History),
+    ("level-11", Part::History),
 ];
 
 /// Each archive in `tests/golden/coded`.
