@@ -1,11 +1,12 @@
 //! Looks after the files of a log that is open for writing: records what was acknowledged, gives each file a spare name, and
-//! notices files that somebody has deleted or emptied.
+//! notices files that somebody has deleted, emptied or overwritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::SystemTime;
 
 use parking_lot::Mutex;
 use torus_rocksdb::DB;
@@ -26,6 +27,8 @@ pub(super) struct Keeper {
 /// What was last seen of a file.
 struct Seen {
     len: u64,
+    /// Its length and its time of modification when it was last found intact.
+    verified: Option<(u64, SystemTime)>,
     has_spare: bool,
 }
 
@@ -122,13 +125,22 @@ impl Seen {
         if let Err(error) = &linked {
             tracing::debug!(%error, "cannot link {}", path.display());
         }
-        Self { len: 0, has_spare: linked.is_ok() }
+        Self { len: 0, verified: None, has_spare: linked.is_ok() }
     }
 
-    /// Whether the file is still there under its names, and has not shrunk.
+    /// Whether the file is still there under its names, with all that it had.
     fn again(&mut self, dir: &Path, name: Name) -> io::Result<bool> {
-        let Some(found) = if_present(fs::metadata(name.path(dir)))? else { return Ok(false) };
+        let path = name.path(dir);
+        let Some(found) = if_present(fs::metadata(&path))? else { return Ok(false) };
+        let (mut kept, version) = (found.len(), Some((found.len(), found.modified()?)));
+        // If somebody empties a file, RocksDB's next write gives it its length back, with zeros.
+        if !matches!(name, Name::Table(_)) && version != self.verified {
+            kept = intact_len(&if_present(fs::read(path))?.unwrap_or_default()) as u64;
+            self.verified = version.filter(|_| kept == found.len());
+        }
+        // The last write may be in progress, so it has to be intact only the next time.
+        let is_whole = kept >= self.len;
         self.len = self.len.max(found.len());
-        Ok(found.len() == self.len && (name.spare(dir).exists() || !self.has_spare))
+        Ok(is_whole && (name.spare(dir).exists() || !self.has_spare))
     }
 }

@@ -297,6 +297,20 @@ fn an_open_log_writes_lost_files_again() {
 }
 
 #[test]
+fn an_open_log_notices_a_file_that_was_emptied_before_its_next_write() {
+    let log = Log::new();
+    let open = log.open().unwrap();
+    append(&*open, 100..110);
+    assert!(open.tend().unwrap());
+    edit(&log.wal(), Vec::clear);
+    append(&*open, 110..130);
+    assert_eq!([(); 3].map(|()| open.tend().unwrap()), [false; 3]);
+    open.copy().unwrap();
+    drop(open.switch_to_copy().unwrap());
+    log.assert_sound(130);
+}
+
+#[test]
 fn spares_follow_the_files_that_are_needed() {
     let log = Log::new();
     let open = Rocks::writable(Lock::take(&log.dir()).unwrap()).unwrap();
