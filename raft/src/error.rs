@@ -47,7 +47,7 @@ pub enum Error {
     #[error("cannot open the log in {dir}")]
     Log { dir: PathBuf, source: Cause },
     /// The folder has belonged to a member, but its log is gone.
-    #[error("the log in {dir} is missing")]
+    #[error("the log in {dir} is missing, or has lost its beginning")]
     LogMissing { dir: PathBuf },
     /// The beginning of the log was purged, and no snapshot contains it. Remove this member and let
     /// it join again under a new ID.

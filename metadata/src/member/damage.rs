@@ -50,7 +50,7 @@ impl Damage {
     pub(super) fn explain(&self) {
         tracing::warn!(
             "the metadata of this daemon is damaged: {}; it gets it again as soon as a majority of the voters \
-             runs without it; if they are lost, run 'torusctl recover' on the peer with the best metadata, and \
+             runs without it; if they are lost, run 'torusctl recover' on the peer with the highest revision, and \
              restart the others with --join",
             self.why
         );

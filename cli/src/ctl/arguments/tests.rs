@@ -317,7 +317,9 @@ fn commands_on_all_metadata_are_understood() {
     check("metadata forget-lost", expect!["Metadata(ForgetLost)"]);
     check(
         "recover --data-dir d --yes",
-        expect![[r#"Recover(RecoverArguments { data_dir: "d", peer_address: None, yes: true })"#]],
+        expect![[
+            r#"Recover(RecoverArguments { data_dir: "d", peer_address: None, lose_data: false, yes: true })"#
+        ]],
     );
     check("recover --yes", expect!["error: the following required arguments were not provided:"]);
 }

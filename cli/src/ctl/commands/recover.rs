@@ -37,8 +37,9 @@ enum RecoverError {
     )]
     NoBlocks { dir: PathBuf },
     #[error(
-        "{why}; if another member has intact metadata, recover that one; otherwise add --lose-data to use \
-         what is left here"
+        "{why}; if a majority of the voters is intact, start this daemon instead: it gets the metadata from \
+         them; otherwise add --lose-data to see what is left here, and recover only the member with the \
+         highest revision"
     )]
     Damaged { why: String },
     #[error(
