@@ -89,8 +89,8 @@ class Hosts:
 
         Each disk keeps a share of what was not flushed, in pieces of `grain` bytes. Both are random by default.
         """
-        # Btrfs does not survive a tear within its own blocks.
-        finest = 4096 if self.disks.file_system == "btrfs" else self.disks.sector
+        # Btrfs does not survive a tear within its own blocks, and XFS may fail to replay its log over a torn directory.
+        finest = self.disks.sector if self.disks.file_system == "ext4" else 4096
         booted = [host for host in sorted(hosts) if not self.is_on(host)]
         for host in booted:
             piece = max(finest, grain or self._dice.choice([finest, 4096, MIB]))
