@@ -7,16 +7,18 @@ use crate::moment::KeptLog;
 const PARTS_PER_SEARCH: u32 = 64;
 
 impl BlockTable {
-    /// From now on, these blocks do not die. [`find_expired`](Self::find_expired) finds those that were kept until now.
+    /// From now on, these blocks do not die. Begins the search for those that were kept until now.
     pub(crate) fn keep_log(&mut self, kept: KeptLog) {
         if std::mem::replace(&mut self.kept, kept) == kept {
             return;
         }
         self.unsearched.1 = self.part_count();
         self.dead.clone().into_iter().for_each(|number| self.set_dead(number, true));
+        self.find_expired();
     }
 
-    /// Searches a few more parts. That frees only their entries: sweeps delete the blocks without waiting for it.
+    /// Searches a few more parts. Sweeps do not wait for that, but they find only blocks before the head. Later ones are
+    /// freed by the checkpoint that their death makes due.
     pub(crate) fn find_expired(&mut self) {
         for _ in 0..self.unsearched.1.min(PARTS_PER_SEARCH) {
             let part = self.unsearched.0 % self.part_count();

@@ -119,3 +119,25 @@ fn space_is_counted_again_if_a_map_has_gone() {
         assert_eq!(snapshot_usage(&services, &before).await.unwrap(), expected);
     });
 }
+
+#[test]
+fn a_log_that_gives_way_is_freed_at_once_also_after_the_head() {
+    let mut world = World::new(3, 2);
+    let id = world.metadata("v").id;
+    let settings = vec![VolumeSetting::HistoryMs(3_600_000)];
+    world.execute(Command::ChangeVolume { volume: id, settings });
+    let options = Options { checkpoint_bytes: 1 << 30, ..options() };
+    let services = world.services();
+    let volume = world.client().block_on(open(services, "v", options)).unwrap();
+    world.run(async {
+        for value in 1..=8 {
+            volume.write(0, pattern(value, SECTORS), true).await.unwrap();
+        }
+        let before = world.pool.blocks().len();
+        world.execute(Command::ShortenHistory(id, Shortening::WholeLog));
+        // A full peer gives up the points after three seconds, which is before the writer's next tick.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let after = world.pool.blocks().len();
+        assert!(after < before / 2, "{after} of {before} blocks are left");
+    });
+}
