@@ -439,6 +439,10 @@ impl BlockStore for Mfile {
         self.empty_log(&self.tables.lock())
     }
 
+    fn is_write_back_due(&self) -> bool {
+        self.log.get().is_some_and(IntentLog::is_half_full)
+    }
+
     fn check_files(&self) -> Result<(), Error> {
         let checked = files::check(&self.identity, &*self.data, self.pieces.is_open());
         // An operator may copy the open file, which must go on fitting the others.

@@ -180,6 +180,11 @@ pub trait BlockStore: Send + Sync + 'static {
         self.sync()
     }
 
+    /// Whether so much work was put off that the next [write-back](Self::write_back) should not wait.
+    fn is_write_back_due(&self) -> bool {
+        false
+    }
+
     /// Fails if files of the store were deleted that cannot be written again. It takes no more changes then, as
     /// nothing would be left of them after a restart.
     fn check_files(&self) -> Result<(), Error> {

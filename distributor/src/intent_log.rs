@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join};
-use tokio::time::sleep;
+use tokio::time::timeout;
 use torus_base::{Backoff, until_ok};
 use torus_metadata::{FeatureLevel, MetadataService, Queries};
 
-use crate::{Attempt, Refusal};
+use crate::{Attempt, Keeper, Refusal};
 
+/// The longest pause. Under many flushes, the log is half full sooner.
 const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(3);
 /// A cluster may stay at an older level for weeks.
 const LEVEL_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 /// The pause after the file system had no room for the log.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Never returns. `attempt` must call [`Keeper::attempt`](crate::Keeper::attempt).
+/// Never returns. `attempt` must call [`Keeper::attempt`].
 pub(crate) async fn tend_log(
+    keeper: &Keeper,
     metadata: &dyn MetadataService,
     attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>>,
 ) {
@@ -47,7 +49,7 @@ pub(crate) async fn tend_log(
     };
     let write_back = async {
         loop {
-            sleep(WRITE_BACK_INTERVAL).await;
+            let _ = timeout(WRITE_BACK_INTERVAL, keeper.write_back_due()).await;
             // The keeper logs an error, and gives up the store.
             drop(attempt(Attempt::WriteBack).await);
         }

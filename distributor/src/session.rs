@@ -55,7 +55,7 @@ impl PeerSession {
             let all = join3(
                 watch(&keeper, &attempt),
                 attend(peer, &keeper, &*metadata, &attempt),
-                tend_log(&*metadata, &attempt),
+                tend_log(&keeper, &*metadata, &attempt),
             );
             keeper.failed().run_until_cancelled(all).await;
         });

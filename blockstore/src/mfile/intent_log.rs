@@ -130,6 +130,11 @@ impl IntentLog {
         end.next_multiple_of(PER_PAGE) <= state.start + self.capacity
     }
 
+    pub(super) fn is_half_full(&self) -> bool {
+        let state = self.state.lock();
+        state.end - state.start >= self.capacity / 2
+    }
+
     /// Makes changes and their data durable with one sync. Only one caller may do so at a time.
     ///
     /// The confirmation and the synced lengths are written before it returns, so they outlast the process. They

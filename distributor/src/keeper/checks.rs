@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use torus_blockstore::Error;
 
@@ -23,6 +24,7 @@ pub(super) struct Timers {
     pub(super) reads: Mutex<DiskTimes>,
     /// Since the last check.
     written_bytes: AtomicU64,
+    write_back: Notify,
 }
 
 impl Timers {
@@ -78,7 +80,16 @@ impl Keeper {
 
     /// The same for the replies that wait for the sync with this number.
     pub(crate) fn sync_through(&self, number: u64) -> Result<(), Refusal> {
-        self.count_failure(self.store.sync_through(number))
+        self.count_failure(self.store.sync_through(number))?;
+        if self.store.is_write_back_due() {
+            self.timers.write_back.notify_waiters();
+        }
+        Ok(())
+    }
+
+    /// Returns when a sync finds that the store needs a write-back.
+    pub(crate) async fn write_back_due(&self) {
+        self.timers.write_back.notified().await;
     }
 
     pub(super) fn count_failure(&self, synced: Result<(), Error>) -> Result<(), Refusal> {

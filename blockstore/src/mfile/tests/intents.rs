@@ -88,6 +88,21 @@ fn a_lost_write_of_the_header_undoes_no_later_change() {
 }
 
 #[test]
+fn a_write_back_is_due_before_the_log_is_full() {
+    let (_disk, store) = logging_store();
+    store.record_synced_lengths().unwrap();
+    store.write_back().unwrap();
+    let flush = |offset| {
+        store.append(block(7), offset, &[7]).and_then(|()| store.sync()).unwrap();
+        store.is_write_back_due()
+    };
+    let due = (0..100).find(|offset| flush(*offset)).unwrap();
+    assert!(due > 8 && flush(due + 1), "the log has room for more after {due} flushes");
+    store.write_back().unwrap();
+    assert!(!store.is_write_back_due());
+}
+
+#[test]
 fn the_log_outlasts_the_superblock() {
     let disk = logging_store().0.after_crash(0);
     let identity = PeerIdentity::open(disk.shared(), Path::new(DIR), PEER).unwrap();
