@@ -1,7 +1,7 @@
 //! Predicts what a recovery would make of the end of a volume's log. The rules are those of `torus_volume`'s recovery,
 //! and the simulation of the states compares the two.
 
-use torus_blockstore::PeerId;
+use torus_blockstore::{BlockRef, PeerId};
 use torus_distributor::Part;
 use torus_metadata::{FeatureLevel, Gap, Volume};
 use torus_volume::{LogNeeds, Services, awaited_for_end};
@@ -50,7 +50,10 @@ impl LogEnd<'_> {
         let Self { roll, volume, needs } = *self;
         let silent = roll.silent();
         let is_silent = |peer: &PeerId| silent.contains(peer);
-        if !needs.peers.iter().flatten().any(is_silent) {
+        let may_fail = |(block, peers): (&BlockRef, &Vec<PeerId>)| {
+            peers.iter().any(|peer| is_silent(peer) || roll.may_be_damaged(*peer, *block))
+        };
+        if !needs.open.iter().any(may_fail) {
             return Ok(());
         }
         let found = roll.ask_all(needs.open.keys().copied().collect()).await?;

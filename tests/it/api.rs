@@ -31,7 +31,7 @@ fn send(port: u16, headers: &[&str], request: &str) -> (u16, Value) {
 }
 
 /// Sends a request that must succeed, and waits for its job if it has one.
-fn done(port: u16, header: &str, request: &str) -> Value {
+pub(crate) fn done(port: u16, header: &str, request: &str) -> Value {
     match send(port, &[header], request) {
         (200, result) => result,
         (202, job) => await_job(port, header, &job, "succeeded")["result"].take(),
@@ -53,7 +53,7 @@ fn await_job(port: u16, header: &str, job: &Value, state: &str) -> Value {
 }
 
 /// The header of a new user.
-fn login(cluster: &Cluster, name: &str, rights: &str) -> String {
+pub(crate) fn login(cluster: &Cluster, name: &str, rights: &str) -> String {
     let file = cluster.folder().join(name).display().to_string();
     cluster.ctl_line(&format!("client create {name} {rights} -o {file}")).success();
     format!(

@@ -8,6 +8,8 @@ use serde_json::json;
 use torus_tests::{NbdServer, PAGE, wait_until};
 
 use super::{BOUND, TwoHosts};
+use crate::api::{done, login};
+use crate::monitoring::http_port;
 use crate::refused::{FAILURE, assert_refused};
 use crate::states::wait_for_state;
 
@@ -123,9 +125,10 @@ fn a_rotten_end_waits_for_the_other_host() {
 #[test]
 fn a_rotten_end_can_be_cut_without_giving_up_the_other_host() {
     let mut hosts = TwoHosts::with_rot();
-    for is_first in [true, false] {
-        assert_eq!(hosts.cluster.ctl_json(&["volume", "cut-log", "disk"])["changed"], is_first);
-    }
+    let (port, root) =
+        (http_port(&mut hosts.cluster, 0), login(&hosts.cluster, "boss", "--role admin"));
+    assert_eq!(done(port, &root, "POST /volumes/disk/cut-log")["changed"], true);
+    assert_eq!(hosts.cluster.ctl_json(&["volume", "cut-log", "disk"])["changed"], false);
     hosts.assert_opens_with(b'a');
     hosts.cluster.restart(1);
     hosts.cluster.wait_for_peers(3);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use torus_blockstore::{BlockPool, BlockRef, PeerId, PoolError};
 use torus_metadata::{Peer, Queries, Volume};
 
@@ -58,10 +58,11 @@ pub async fn log_needs(services: &Services, volume: &Volume) -> Result<LogNeeds,
 /// The peers that a recovery would wait for, because the copies on the others leave the end of the log in doubt.
 ///
 /// `open` are those of the [open blocks](LogNeeds::open) that no peer is known to have sealed and intact, each with its
-/// peers that were not given up. It reads them from those that `answer` until the log ends.
+/// peers that were not given up. It reads them from those that `answer` until the log ends. One that cannot read its copy
+/// is awaited like one that is down.
 ///
 /// # Errors
-/// One of these peers does not answer.
+/// One of these peers does not answer, or none of them can read a block whose other peers are down.
 pub async fn awaited_for_end(
     pool: &dyn BlockPool,
     volume: &Volume,
@@ -70,24 +71,36 @@ pub async fn awaited_for_end(
 ) -> Result<Vec<PeerId>, PoolError> {
     let mut last = None;
     for (block, peers) in open {
-        let (up, down): (Vec<_>, Vec<_>) = peers.into_iter().partition(|peer| answers(peer.id));
+        let (up, mut awaited): (Vec<_>, Vec<_>) =
+            peers.into_iter().partition(|peer| answers(peer.id));
         let window = volume.windows.iter().find(|window| {
             let indexes = window.first.0..window.first.0 + window.count;
             window.inode == block.inode && indexes.contains(&block.index.0)
         });
-        let Some(window) = window.filter(|_| !up.is_empty()) else { break };
+        let Some(window) = window else { break };
         let chain = match last {
             Some((next, chain)) if next == block.index.0 => chain,
             _ => Chain::at(block.index),
         };
-        let copies = try_join_all(up.iter().map(|peer| fetch(pool, peer.id, block))).await?;
-        let found = copies.iter().flatten().enumerate();
+        let fetched = join_all(up.iter().map(|peer| fetch(pool, peer.id, block))).await;
+        let (mut copies, is_any_down) = (Vec::new(), !awaited.is_empty());
+        let is_any_read = fetched.iter().any(Result::is_ok);
+        for (peer, copy) in up.into_iter().zip(fetched) {
+            match copy {
+                Err(PoolError::Refused { .. }) if is_any_read || !is_any_down => awaited.push(peer),
+                copy => copies.push((peer, copy?)),
+            }
+        }
+        if copies.is_empty() {
+            break;
+        }
+        let found = copies.iter().filter_map(|(peer, copy)| Some((peer.id, copy.as_ref()?)));
         let records = best_copy(block, window.epoch, chain, u32::MAX, found).map(|(_, it)| it);
-        let reliable = up.iter().zip(&copies).filter(|(peer, _)| !peer.may_have_forgotten(window));
+        let reliable = copies.iter().filter(|(peer, _)| !peer.may_have_forgotten(window));
         let reliable: Vec<_> = reliable.map(|(_, copy)| copy.as_ref()).collect();
         let length = records.as_ref().map_or(0, |records| records.length);
-        if !down.is_empty() && !is_end_known(block, window.epoch, &reliable, length) {
-            return Ok(down.iter().map(|peer| peer.id).collect());
+        if !awaited.is_empty() && !is_end_known(block, window.epoch, &reliable, length) {
+            return Ok(awaited.iter().map(|peer| peer.id).collect());
         }
         let Some(records) = records else { break };
         last = Some((block.index.0 + 1, chain.after(block.index, &records)));
