@@ -87,6 +87,8 @@ const ALWAYS: &[&str] = &[
     "a host stayed off after a power cut",
     "a host stayed off after a power cut beside a slow disk",
     "the end of a log rotted in a power cut",
+    "an operator cut a log",
+    "a node lost its fences",
     "a second program opened a volume",
     "a client opened its volume again",
     "a client continued after another program had opened its volume",

@@ -189,6 +189,9 @@ impl Nemesis {
             Kind::NodeCrash => {
                 trace.sometimes("a node lost power");
                 node.stop(End::Power);
+                if self.chance.percent(15) && node.lose_fences() {
+                    trace.sometimes("a node lost its fences");
+                }
                 self.restart(node, time);
             }
             Kind::CrashInside => {

@@ -15,7 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{
-    BlockStore, Disk, Error, FenceTable, Mfile, MfileOptions, PeerId, PeerIdentity, SimDisk,
+    BlockStore, DataFile, Disk, Error, FenceTable, Mfile, MfileOptions, PeerId, PeerIdentity,
+    SimDisk,
 };
 use torus_distributor::{
     Attempt, Due, Keeper, PeerSession, Peers, Rebalancer, Refusal, Request, Response, Stall,
@@ -239,6 +240,12 @@ impl Node {
 
     pub(crate) fn slow_down(&self, slowness: u32) {
         lock(&self.state).slowness = slowness;
+    }
+
+    /// Deletes the file of fences of a stopped node. Returns whether that has worked.
+    pub(crate) fn lose_fences(&self) -> bool {
+        let (disk, path) = (self.disk(), DataFile::FormerFences.path(Path::new(DATA_DIR)));
+        disk.remove(&path).is_ok() && path.parent().is_some_and(|dir| disk.sync_dir(dir).is_ok())
     }
 
     /// Ends the node for ever.

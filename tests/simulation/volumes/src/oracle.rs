@@ -437,6 +437,12 @@ impl Generation {
         }
     }
 
+    /// An operator has given up the flushed writes. What is left must still be a prefix.
+    pub(crate) fn give_up_flushes(&mut self) {
+        self.flushed = 0;
+        self.flushes.clear();
+    }
+
     /// Starts a read of sectors `first..end`.
     pub(crate) fn begin_read(&self, first: u64, end: u64) -> Reading {
         let expected = self.now[index(first)..index(end)].to_vec();

@@ -158,7 +158,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) chance: &'a Chance,
     pub(crate) client: Client,
     pub(crate) open: Volume,
-    generation: Arc<Mutex<Generation>>,
+    pub(crate) generation: Arc<Mutex<Generation>>,
 }
 
 impl<'a> Writer<'a> {

@@ -1,5 +1,5 @@
 //! All hosts lose their power, and one returns alone or one stays off. A torn write must not keep the volume shut, and
-//! rot of flushed data must not end its log.
+//! rot of flushed data must not end its log, unless an operator cuts it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use torus_blockstore::{BlockKind, BlockState, BlockStore, VolumeId};
+use torus_metadata::{Census, Command, Findings, Queries};
 use torus_simulation::Chance;
 
+use super::chain;
 use super::check::step;
 use super::cluster::{Cluster, Tracked};
 use super::idle::{NOTICED, choose_loss, is_intact, wait_for_all_copies};
-use super::node::{End, Node};
+use super::node::{End, Node, lock};
 use super::past::Writer;
 
 /// After this time, the synced lengths of a store are durable.
@@ -26,9 +28,10 @@ pub(crate) async fn check_cuts(cluster: &Arc<Cluster>, volume: &Tracked) -> Resu
     let chance = Chance::new(cluster.context.seed, &format!("power cut under {}", volume.name));
     wait_for_all_copies(cluster).await?;
     let writer = Writer::open(cluster, volume, volume.host, &chance).await?;
-    let last = match chance.percent(75) {
-        true => one_stays_off(&writer).await?,
-        false => rotten_returns_first(&writer).await?,
+    let last = match chance.within(0..100) {
+        0..65 => one_stays_off(&writer).await?,
+        65..85 => rotten_returns_first(&writer).await?,
+        _ => rotten_end_is_cut(&writer).await?,
     };
     step(&volume.name, "close", last.open.close()).await?;
     start(cluster, &cluster.left());
@@ -89,6 +92,47 @@ async fn rotten_returns_first<'a>(writer: &Writer<'a>) -> Result<Writer<'a>, Str
     };
     let (next, ()) = tokio::join!(Writer::open(cluster, volume, volume.host + 1, chance), others);
     next.map_err(|what| format!("after a power cut, with rot on node {first}: {what}"))
+}
+
+/// The end of the log rots on all nodes that return, and an operator does not wait for the others. What was cut off must not
+/// come back with them.
+async fn rotten_end_is_cut<'a>(writer: &Writer<'a>) -> Result<Writer<'a>, String> {
+    let Writer { cluster, volume, chance, .. } = *writer;
+    let (left, id) = (cluster.left(), writer.open.id());
+    let off = choose_loss(cluster, *chance.pick(&left)).await;
+    let others: Vec<_> = left.iter().copied().filter(|node| !off.contains(node)).collect();
+    writer.flush_some().await?;
+    sleep(WRITTEN_BACK).await;
+    let rotten =
+        others.iter().filter_map(|node| rot_end(&cluster.nodes[*node], id, chance)).count();
+    cut_power(writer);
+    start(cluster, &others);
+    if rotten > 0 {
+        lock(&writer.generation).give_up_flushes();
+        cluster.context.trace.sometimes("an operator cut a log");
+    }
+    // Without rot, a cut must lose nothing.
+    cut_log(cluster, id).await?;
+    let explain = |what| format!("after a cut of the log, without the nodes {off:?}: {what}");
+    let next = Writer::open(cluster, volume, volume.host + 1, chance).await.map_err(explain)?;
+    next.flush_some().await?;
+    start(cluster, &off);
+    sleep(chance.millis(0..10_000)).await;
+    next.client.kill();
+    Writer::open(cluster, volume, volume.host + 2, chance).await.map_err(explain)
+}
+
+/// Records the doubt, as a census would, and what the operator does about it.
+async fn cut_log(cluster: &Cluster, id: VolumeId) -> Result<(), String> {
+    let service = &cluster.metadata.service;
+    let found = service.volume_by_id(id).await.map_err(|error| chain(&error))?;
+    let (revision, volume) = found.ok_or("the volume is gone")?;
+    let census = Census { revision, end_in_doubt: volume.end_of_windows(), ..Census::default() };
+    let doubt = Command::RecordFindings(vec![(id, Findings { census, ..Findings::default() })]);
+    for command in [doubt, Command::CutLog(id), Command::AcknowledgeLoss(id)] {
+        cluster.execute(command).await.map_err(|error| chain(&error))?;
+    }
+    Ok(())
 }
 
 /// Changes a whole sector, as a tear would. `None` if the node has no open block of the volume.
