@@ -29,6 +29,7 @@ class Hosts:
         # It stands for the client's /dev/shm.
         self.memory = folder / "memory"
         self.cuts = 0
+        self.cuts_in_flush = 0
         self.torn_disks = 0
         self._dice = dice
         self._lock = threading.Lock()
@@ -63,6 +64,7 @@ class Hosts:
         struck = sorted(hosts)
         begun = self.switch_off(struck, flush, within)
         self.cuts += 1
+        self.cuts_in_flush += 0 < flush <= begun
         self.note(f"cut the hosts {struck} after {begun} of {flush} flushes")
 
     def switch_off(self, hosts: Iterable[int], flush: int = 0, within: float = 0) -> int:

@@ -61,6 +61,7 @@ def run_trial(name: str, settings: Settings, seed: int, rounds: int, logs: Path)
     try:
         SCENARIOS[name].run(trial)
         trial.check_programs()
+        trial.check_cuts()
     except (Violation, RigError) as error:
         verdict = "VIOLATION" if isinstance(error, Violation) else "PROVES NOTHING"
         print(f"{verdict}: {name} ({', '.join(trial.description)}), round {trial.round}: {error}")

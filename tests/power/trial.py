@@ -12,9 +12,11 @@ import system
 from alarms import check_logs
 from cluster import Cluster
 from disks import MIB, Disks
+from errors import RigError
 from hosts import CLIENT, Hosts
 from proof import prove
 
+MANY_CUTS = 20
 # In seconds. NBD requests have no time limit of their own.
 ROUND_LIMIT = 900
 # For the file system, the metadata and stores that grow. XFS needs 300 MiB.
@@ -89,10 +91,17 @@ class Trial:
         self._cluster.check_running()
         check_logs(self._cluster)
 
+    def check_cuts(self) -> None:
+        """A cut whose flush never comes strikes when the work is over. That must not be all of many."""
+        assert self._cluster
+        hosts = self._cluster.hosts
+        if hosts.cuts >= MANY_CUTS and hosts.cuts_in_flush == 0:
+            raise RigError(f"none of {hosts.cuts} cuts has struck in a flush")
+
     def summary(self) -> str:
         assert self._cluster
         hosts = self._cluster.hosts
-        return f"{self.round} rounds, {hosts.cuts} cuts, {hosts.torn_disks} torn disks"
+        return f"{self.round} rounds, {hosts.cuts} cuts ({hosts.cuts_in_flush} in a flush), {hosts.torn_disks} torn disks"
 
     def keep_evidence(self) -> None:
         """Adds the status to the logs, and the data directories without their blocks."""

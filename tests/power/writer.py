@@ -54,7 +54,6 @@ class Writer:
     def __init__(self, cluster: Cluster, name: str, size: int, dice: random.Random, pause: float = 0.01) -> None:
         self.name = name
         self.image = Image([ZEROS] * (size // PAGE))
-        self.flushes = 0
         self._cluster = cluster
         self._dice = random.Random(dice.random())
         self._pause = pause
@@ -163,4 +162,3 @@ class Writer:
     def _note_flush(self, pages: list[int]) -> None:
         with self._lock:
             self.image.flush(pages)
-            self.flushes += 1

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 
 from cluster import Cluster
 from disks import MIB
-from errors import Violation
+from errors import RigError, Violation
 from hosts import CLIENT
 from trial import Trial
 from waiting import in_background, wait_until
@@ -35,7 +35,7 @@ class Counter:
         self._volume = volume
         self._dice = random.Random(dice.random())
         self._sent = 0
-        self._acknowledged = 0
+        self.acknowledged = 0
         cluster.must("volume", "create", volume, "1MiB", "--label", "count=0")
 
     def count_until_cut(self) -> None:
@@ -45,12 +45,12 @@ class Counter:
             padding = "x" * self._dice.randint(1, 60)
             labels = ["--label", f"count={self._sent}", "--label", f"padding={padding}"]
             if self._cluster.ctl("volume", "set", self._volume, *labels).ok:
-                self._acknowledged = self._sent
+                self.acknowledged = self._sent
 
     def check(self) -> None:
         found = int(self._cluster.must("volume", "info", self._volume)["labels"]["count"])
-        if not self._acknowledged <= found <= self._sent:
-            raise Violation(f"{self._volume} has the count {found}, but {self._acknowledged} was acknowledged")
+        if not self.acknowledged <= found <= self._sent:
+            raise Violation(f"{self._volume} has the count {found}, but {self.acknowledged} was acknowledged")
 
 
 def run(trial: Trial) -> None:
@@ -74,6 +74,8 @@ def run(trial: Trial) -> None:
         cluster.boot([HOST], grain=512)
     for counter in counters:
         counter.check()
+    if trial.round >= 20 and not any(counter.acknowledged for counter in counters):
+        raise RigError("no change was acknowledged before a cut")
     cluster.wait_until_healthy()
 
 
