@@ -1,13 +1,15 @@
-//! What every layer needs: error chains, retries, and the running and pacing of background work. It knows nothing of
+//! What every layer needs: error chains, retries, durable names of files, and the running and pacing of background work. It knows nothing of
 //! Torus, and takes the time from tokio, so that simulations control it.
 
 mod chain;
+mod durable;
 mod pace;
 mod panics;
 mod retry;
 mod worker;
 
 pub use chain::{causes, chain};
+pub use durable::{replace_dir, sync_parent};
 pub use pace::{Pace, Pacer, RateLimit};
 pub use panics::{OnPanic, Panic, catch_panic};
 pub use retry::{Backoff, retry, until_ok};

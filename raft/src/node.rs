@@ -464,13 +464,8 @@ async fn stores(options: &Options) -> Result<Stores, Error> {
 /// Makes the folders themselves durable. If the folder were lost in a power failure, the node would
 /// start as a new one and forget its votes.
 fn sync_folders(dir: &Path) -> Result<(), Error> {
-    for dir in [Some(dir), dir.parent()].into_iter().flatten() {
-        let path = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
-        std::fs::File::open(path)
-            .and_then(|dir| dir.sync_all())
-            .map_err(|source| Error::Io { path: path.to_owned(), source })?;
-    }
-    Ok(())
+    let synced = [&log_dir(dir), dir].into_iter().try_for_each(torus_base::sync_parent);
+    synced.map_err(|source| Error::Io { path: dir.to_owned(), source })
 }
 
 /// Rejects a log whose purged beginning is in no snapshot: openraft would apply the rest to an

@@ -13,6 +13,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
+use torus_base::sync_parent;
+
 const VERSION: u32 = 1;
 
 pub(crate) fn encode(magic: &[u8; 8], content: &[u8]) -> Vec<u8> {
@@ -45,12 +47,6 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(new, path)?;
     sync_parent(path)
-}
-
-/// Makes the name of `path` durable.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// The result of an operation on a file; `None` if there is no such file.

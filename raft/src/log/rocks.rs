@@ -17,7 +17,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use torus_base::replace_dir;
 use torus_rocksdb::{ColumnFamily, DB, Direction, IteratorMode, WriteBatch, WriteOptions};
 
 use self::acknowledged::Acknowledged;
@@ -27,7 +27,7 @@ use self::options::{
     LOG, META, families, open_for_reading, options, unreadable_is_damaged, with_kind,
 };
 use crate::error::DecodeError;
-use crate::small_file::{if_present, sync_parent};
+use crate::small_file::if_present;
 use crate::storage::{Cause, Change, Entries, Records, Storage};
 
 /// A copy is written in batches of about this many bytes.
@@ -209,14 +209,9 @@ impl Records for Rocks {
 
     fn switch_to_copy(self: Box<Self>) -> io::Result<Box<dyn Records>> {
         let dir = self.keeper()?.dir().to_owned();
-        let new = dir.with_extension(NEW);
         drop(self);
-        // Not every file system can exchange folders. A crash between the two steps leaves no log, which counts as damage.
-        if renameat_with(CWD, &new, CWD, &dir, RenameFlags::EXCHANGE).is_err() {
-            if_present(fs::rename(&dir, dir.with_extension(OLD)))?;
-            fs::rename(&new, &dir)?;
-        }
-        sync_parent(&dir)?;
+        // If a crash leaves no log, that counts as damage.
+        replace_dir(&dir, &dir.with_extension(NEW), &dir.with_extension(OLD))?;
         remove_copies(&dir)?;
         Ok(Box::new(Self::writable(Lock::take(&dir)?)?))
     }

@@ -8,11 +8,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use torus_base::sync_parent;
+
 use super::{RaftNode, log_dir, snapshot_dir};
 use crate::error::Error;
 use crate::options::Options;
 use crate::roster::Roster;
-use crate::small_file::{if_present, sync_parent};
+use crate::small_file::if_present;
 
 impl RaftNode {
     /// What the node of this folder knew of its group. That is stored apart from its log.

@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use torus_base::sync_parent;
 
 use super::file::{self, SnapshotFile, TempFile};
 use crate::config::{LogId, SnapshotMeta};
 use crate::error::{Error, SnapshotError};
 use crate::machine::SnapshotWriter;
-use crate::small_file::{if_present, sync_parent};
+use crate::small_file::if_present;
 use crate::storage::Blocking;
 
 const COMPLETE: &str = "snapshot";

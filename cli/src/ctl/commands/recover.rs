@@ -3,15 +3,13 @@
 //!
 //! The new metadata is built beside the old one and replaces it in one step; the old one is kept.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tempfile::TempDir;
-use torus_base::chain;
+use torus_base::{chain, replace_dir};
 use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
 use torus_client::Failure;
 use torus_client::clock::{age, utc};
@@ -86,12 +84,12 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Report, Failure>
     let founded = member.found(&new, &address, identity.peer()).await?;
     let unique = Uuid::new_v4().simple().to_string();
     let kept = dir.join(format!("metadata.generation-{former}-{}", &unique[..8]));
-    replace(&metadata, &new, &kept).map_err(|source| io_error(&metadata, source))?;
+    replace_dir(&metadata, &new, &kept).map_err(|source| io_error(&metadata, source))?;
     let text = format!(
         "Cluster {} continues as generation {}, with peer {} ({address}) as its only member.\n\
          The former metadata is kept in {}.\n\
-         To do: start this daemon as before. Move the folder 'metadata' of the other daemons away, and \
-         start them with --join {address}: they keep their blocks. Run 'torusctl peer remove --force' \
+         To do: start this daemon as before. Start the other daemons with --join {address}, after moving \
+         their folder 'metadata' away unless it is damaged: they keep their blocks. Run 'torusctl peer remove --force' \
          for those that are gone.\n",
         founded.cluster,
         founded.generation,
@@ -188,22 +186,6 @@ fn describe(member: &OfflineMember, changed_ms: u64, address: &str) -> String {
         count(member.unconfirmed(), "entry"),
         if others.is_empty() { "nobody".to_owned() } else { others.join(", ") },
     )
-}
-
-/// Moves `new` to `dir`, and what was there to `kept`.
-fn replace(dir: &Path, new: &Path, kept: &Path) -> io::Result<()> {
-    match renameat2(AT_FDCWD, dir, AT_FDCWD, new, RenameFlags::RENAME_EXCHANGE) {
-        Ok(()) => fs::rename(new, kept)?,
-        // Some file systems do not support this. After a crash between these steps, the daemon would wait
-        // for a cluster, and the operator would find both folders.
-        Err(Errno::EINVAL | Errno::ENOSYS) => {
-            fs::rename(dir, kept)?;
-            fs::rename(new, dir)?;
-        }
-        Err(error) => return Err(error.into()),
-    }
-    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 fn io_error(path: &Path, source: io::Error) -> RecoverError {

@@ -9,13 +9,14 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use parking_lot::Mutex;
+use torus_base::sync_parent;
 use torus_rocksdb::DB;
 
 use super::acknowledged::{self, AcknowledgedFile, ManifestEnd};
 use super::files::{Files, Lock, Name};
 use super::framing::intact_len;
 use super::options::{first_wal, with_kind};
-use crate::small_file::{if_present, sync_parent};
+use crate::small_file::if_present;
 
 pub(super) struct Keeper {
     acknowledged: AcknowledgedFile,
