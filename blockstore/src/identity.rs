@@ -37,19 +37,34 @@ pub struct PeerIdentity {
 impl PeerIdentity {
     /// Locks the data directory. Creates it with the identity `fresh` if it does not exist.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, fresh: PeerId) -> Result<Self, Error> {
+        Self::open_or(disk, dir, |disk| {
+            let blocks = dir.join(BLOCK_DIR);
+            let has_blocks = disk.exists(&blocks).map_err(Error::io("access", &blocks))?;
+            // The ring places these blocks by the old UUID, so a new one would orphan them.
+            if has_blocks { owner(disk, &blocks) } else { Ok(fresh) }
+        })
+    }
+
+    /// Locks a data directory that has lost all files that name its peer, and that is `known` from elsewhere.
+    pub fn restore(disk: Arc<dyn Disk>, dir: &Path, known: PeerId) -> Result<Self, Error> {
+        Self::open_or(disk, dir, |_| Ok(known))
+    }
+
+    fn open_or(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        without_file: impl FnOnce(&dyn Disk) -> Result<PeerId, Error>,
+    ) -> Result<Self, Error> {
         disk.create_dir(dir).map_err(Error::io("create", dir))?;
         let lock = match disk.lock_dir(dir).map_err(Error::io("lock", dir))? {
             DirLock::Held(lock) => lock,
             DirLock::Taken { pid } => return Err(Error::InUse { dir: dir.to_owned(), pid }),
         };
         let path = DataFile::Peer.path(dir);
-        let exists = |path: &Path| disk.exists(path).map_err(Error::io("access", path));
-        let peer = if exists(&path)? {
+        let peer = if disk.exists(&path).map_err(Error::io("access", &path))? {
             Self::peer_in(&*disk, dir)?
         } else {
-            let blocks = dir.join(BLOCK_DIR);
-            // The ring places these blocks by the old UUID, so a new one would orphan them.
-            let peer = if exists(&blocks)? { owner(&*disk, &blocks)? } else { fresh };
+            let peer = without_file(&*disk)?;
             replace_file(&*disk, &path, &PEER.encode(&peer.encode()))?;
             peer
         };

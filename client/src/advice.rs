@@ -56,6 +56,14 @@ pub(crate) fn denied(error: AdminError) -> Failure {
         AdminError::Refused(refusal) => return refused(refusal),
         AdminError::Unavailable { .. } => NO_MAJORITY,
         AdminError::Joining { .. } => "run 'torusctl init' with -C and the address of one of those",
+        AdminError::Damaged { .. } => {
+            "start the other voters, or name one with -C; if they are lost or damaged too, see \
+             'torusctl recover --help'"
+        }
+        AdminError::HasBlocks { .. } => {
+            "restart it with --join and the address of another peer; if none has the metadata, run \
+             'torusctl metadata restore'; for a new cluster, use an empty data directory"
+        }
         AdminError::NoSuchMember(_) => "'torusctl peer list' lists the peers",
         AdminError::NotAVoter(_) => "'torusctl peer list' shows which peers vote",
         AdminError::LastVoter => "add another peer first",

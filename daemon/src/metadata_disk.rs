@@ -5,11 +5,11 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use torus_base::chain;
 use torus_blockstore::{DataFile, PeerId, PeerIdentity};
 use torus_client::Failure;
-use torus_metadata::OfflineMember;
+use torus_metadata::{OfflineMember, RecoverError};
 use torus_raft::{RaftNode, RocksStorage};
-use uuid::Uuid;
 
 use crate::options::Options;
 
@@ -31,21 +31,21 @@ pub(crate) fn is_member(identity: &PeerIdentity) -> Result<bool, Failure> {
     )))
 }
 
-/// The ID for a data directory that has neither the file `peer` nor a store. It is a new one, unless the metadata knows
-/// the daemon as one that only votes. A peer that had blocks must not return without them.
-pub(crate) async fn peer_without_file(options: &Options) -> PeerId {
-    let dir = options.data_dir.join(METADATA_DIR);
-    let is_lost =
-        options.no_storage && dir.exists() && !DataFile::Peer.path(&options.data_dir).exists();
-    // If the metadata cannot be read, starting the member says why.
-    if is_lost
-        && let Ok(member) = OfflineMember::read(&dir).await
-        && let Some(peer) = member.peer().filter(|peer| peer.size_blocks == 0)
-    {
-        tracing::warn!("the file 'peer' is missing; restoring it from the metadata");
-        return peer.id;
+/// The ID that the metadata has for a data directory in which no file names the peer. A peer that had blocks must not
+/// return without them.
+pub(crate) async fn peer_without_file(options: &Options) -> Option<PeerId> {
+    let has = |file: DataFile| file.path(&options.data_dir).exists();
+    let (dir, has_blocks) = (options.data_dir.join(METADATA_DIR), has(DataFile::Data));
+    let is_named = has(DataFile::Peer) || has(DataFile::Superblock);
+    if is_named || !dir.exists() || !(has_blocks || options.no_storage) {
+        return None;
     }
-    PeerId(Uuid::new_v4())
+    let warn =
+        |error: &RecoverError| tracing::warn!(error = chain(error), "no file names this peer");
+    let member = OfflineMember::read(&dir).await.inspect_err(warn).ok()?;
+    let peer = member.peer().filter(|peer| has_blocks == (peer.size_blocks > 0))?;
+    tracing::warn!("the file 'peer' is missing; restoring it from the metadata");
+    Some(peer.id)
 }
 
 /// Whether the folder of the metadata has a member, even a damaged one.

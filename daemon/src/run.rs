@@ -9,13 +9,14 @@ use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use torus_blockstore::{Mfile, OsDisk, PeerIdentity};
+use torus_blockstore::{Mfile, OsDisk, PeerId, PeerIdentity};
 use torus_client::Failure;
 use torus_client::address::Address;
 use torus_distributor::{Identity, PathProber};
 use torus_host::threads::runtime;
 use torus_host::{hangup, heap, interrupt, logging, open_files};
 use torus_metadata::{Member, MemberOptions, MemberState};
+use uuid::Uuid;
 
 use crate::access::Access;
 use crate::advice::SharedError;
@@ -98,7 +99,7 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     let Some((member, port)) = started else { return Ok(()) };
     let access = own.map(|own| Access::new(own, identity.dir(), &member)).transpose()?;
     tracing::info!(peer = %identity.peer(), %address, dir = ?std::path::absolute(identity.dir())?, "torusd started");
-    log_state(&member.state().borrow(), address);
+    log_state(&member.state().borrow(), address, &identity);
     let listeners = port::add_loopback(port::listen(port)?).await?;
 
     panics::inject(member.workers());
@@ -149,8 +150,11 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
 }
 
 async fn open_data_dir(options: &Options) -> Result<Arc<PeerIdentity>, Failure> {
-    let fresh = metadata_disk::peer_without_file(options).await;
-    Ok(Arc::new(PeerIdentity::open(OsDisk::shared(), &options.data_dir, fresh)?))
+    let (disk, dir) = (OsDisk::shared(), &options.data_dir);
+    Ok(Arc::new(match metadata_disk::peer_without_file(options).await {
+        Some(known) => PeerIdentity::restore(disk, dir, known)?,
+        None => PeerIdentity::open(disk, dir, PeerId(Uuid::new_v4()))?,
+    }))
 }
 
 fn peer_options(options: &Options, place: &Place) -> PeerOptions {
@@ -267,6 +271,7 @@ async fn run_member(
     let comparing = member.workers().drive(Clocks::new(member.service(), address.to_string()));
     tokio::spawn(stop.clone().run_until_cancelled_owned(comparing));
     let mut state = member.state();
+    let data_dir = Arc::clone(options.custodian.identity());
     let mut options = Some(options);
     loop {
         let now = state.borrow_and_update().clone();
@@ -296,13 +301,17 @@ async fn run_member(
             changed = state.changed() => changed?,
             () = stop.cancelled() => return Ok(()),
         }
-        log_state(&state.borrow(), address);
+        log_state(&state.borrow(), address, &data_dir);
     }
 }
 
 /// Logs the state of the member, and what to do if it waits for an operator.
-fn log_state(state: &MemberState, address: &Address) {
+fn log_state(state: &MemberState, address: &Address, data_dir: &PeerIdentity) {
     match state {
+        MemberState::WaitingForInit if matches!(data_dir.cluster(), Ok(Some(_))) => tracing::warn!(
+            "this daemon has blocks of a cluster, but no metadata: restart it with --join and the address of \
+             another peer; if none has the metadata, run 'torusctl metadata restore FILE -C {address}'"
+        ),
         MemberState::WaitingForInit => {
             tracing::info!(
                 "not initialised yet: run 'torusctl init -C {address}', or start with --join and --token"

@@ -101,6 +101,30 @@ impl Machine {
         Self::restored(self.state, self.responses, self.tenure)
     }
 
+    /// Makes a daemon the only member of the next generation, and records that with the `origin` of the metadata.
+    #[cfg(feature = "member")]
+    pub(crate) fn into_new_group(
+        mut self,
+        now_ms: u64,
+        (peer, address): (torus_blockstore::PeerId, &str),
+        origin: &str,
+    ) -> (Self, crate::model::NodeId) {
+        let message = format!(
+            "the cluster continues as generation {} with the metadata of {origin}; later changes are lost; the \
+             blocks of later volumes are kept until you run 'torusctl metadata forget-lost'",
+            self.state.generation() + 1
+        );
+        let (kind, subject) = ("metadata-recovered".to_owned(), address.to_owned());
+        let incident = crate::model::Incident { at_ms: now_ms, kind, subject, message };
+        let record = Command::RecordIncident(incident);
+        if record.level() <= self.state.level() {
+            self.change(record).expect("an incident is never refused");
+        }
+        let mut machine = self.into_next_generation(now_ms);
+        let node = machine.state.found_group(peer, address);
+        (machine, node)
+    }
+
     /// Applies the log entry at `index`.
     pub(crate) fn apply(&mut self, index: u64, proposal: Proposal) -> Response {
         match proposal {

@@ -101,6 +101,10 @@ pub(crate) enum Freshness {
     Stale,
 }
 
+/// The header with which a daemon says that it is [unavailable](Failure::Unavailable) because its metadata is damaged.
+/// Older clients could not decode a new failure.
+pub(crate) const DAMAGED: &str = "torus-damaged";
+
 /// Why a member did not execute a call. Another member or another attempt may succeed.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Failure {

@@ -99,6 +99,13 @@ fn deleted_log_files_lose_nothing_whether_the_daemon_runs_or_not() {
     logs.for_each(|file| fs::remove_file(file).unwrap());
     cluster.restart(0);
     cluster.create_volume("second", "16MiB");
+    cluster.kill9(0);
+    for file in files(&dir, ".log").into_iter().filter(|it| it.extension().unwrap() == "log") {
+        // As logrotate does.
+        fs::rename(&file, cluster.folder().join("rotated")).unwrap();
+        fs::write(file, "").unwrap();
+    }
+    cluster.restart(0);
 
     fs::rename(dir.join("metadata/log"), cluster.folder().join("away")).unwrap();
     wait_for_log(&mut cluster, 0, "they were written again");
@@ -131,7 +138,7 @@ fn a_damaged_log_brings_no_removed_peer_back() {
     cluster.ctl(&["peer", "remove", &cluster.address(0), "--force"]).success();
     spoil_creation(&cluster.data_dir(0), "precious");
     cluster.restart(0);
-    wait_for_log(&mut cluster, 0, "no member answers that still counts on this daemon");
+    wait_for_log(&mut cluster, 0, "the cluster no longer lists this peer");
     assert_eq!(cluster.peers().len(), 2);
 }
 
@@ -142,10 +149,17 @@ fn a_member_with_a_damaged_log_waits_for_a_majority_and_gets_the_metadata_again(
     cluster.kill9_all();
     spoil_creation(&dir, "precious");
     cluster.restart(0);
-    cluster.restart(1);
     wait_for_log(&mut cluster, 0, "as soon as a majority of the voters runs");
     let init = cluster.ctl(&["-C", &cluster.address(0), "init", "--unattended"]);
     assert_ne!(init.code, 0, "{init}");
+    let alone = cluster.ctl(&["status"]);
+    assert!(alone.stderr.contains("has damaged metadata"), "{alone}");
+    assert!(alone.stderr.contains("torusctl recover"), "{alone}");
+    cluster.restart(1);
+    wait_until("status names the damage", BOUND, || {
+        let status = cluster.ctl(&["status"]);
+        if status.stdout.contains("has damaged metadata") { Ok(()) } else { Err(status) }
+    });
     assert!(!dir.join("metadata/damaged-1").exists(), "it has given up nothing yet");
 
     cluster.restart(2);
@@ -184,7 +198,29 @@ fn the_only_member_with_a_damaged_log_is_led_to_what_is_left() {
     recover(&dir, &["--lose-data"]).success();
     cluster.restart(0);
     wait_for_volumes(&cluster, &["kept"]);
+    let events = cluster.ctl(&["events"]).success();
+    assert!(events.stdout.contains("continues as generation 2"), "{events}");
     cluster.assert_filled("kept", 2, "a");
+}
+
+#[test]
+fn a_daemon_with_blocks_and_no_metadata_creates_no_cluster() {
+    let mut cluster = three_daemons(3);
+    cluster.kill9_all();
+    fs::remove_dir_all(cluster.data_dir(0).join("metadata")).unwrap();
+    cluster.restart(0);
+    wait_for_log(&mut cluster, 0, "has blocks of a cluster, but no metadata");
+    let init = cluster.ctl(&["init"]);
+    assert!(init.code != 0 && init.stderr.contains("restart it with --join"), "{init}");
+    [1, 2].into_iter().for_each(|index| cluster.restart(index));
+    wait_until("health names the way back", BOUND, || {
+        let health = cluster.ctl(&["health"]);
+        if health.stdout.contains("restart it with --join") { Ok(()) } else { Err(health) }
+    });
+    cluster.stop(0);
+    cluster.restart_with(0, &["--join", &cluster.address(1)]);
+    cluster.wait_until_healthy(BOUND);
+    cluster.assert_filled("precious", 2, "a");
 }
 
 /// Waits until all members are up and have applied what is committed.

@@ -93,6 +93,7 @@ fn of_administration(error: &AdminError) -> Option<Code> {
         Unavailable { .. }
         | OutcomeUnknown { .. }
         | Unreachable { .. }
+        | Damaged { .. }
         | NotReady(_)
         | UnrelatedCluster { .. }
         | OnlyOtherClusters { .. } => Code::Unavailable,
@@ -104,6 +105,7 @@ fn of_administration(error: &AdminError) -> Option<Code> {
         Joining { .. }
         | NotAVoter(_)
         | Alone { .. }
+        | HasBlocks { .. }
         | LoopbackMember { .. }
         | LoopbackApplicant { .. } => Code::WrongState,
         Forbidden { .. } => Code::Forbidden,

@@ -67,6 +67,7 @@ fn severity(kind: &str) -> Severity {
         | "majority-lost"
         | "metadata-damaged"
         | "metadata-differed"
+        | "metadata-recovered"
         | "copies-missing"
         | "damage-found"
         | "full"

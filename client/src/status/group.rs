@@ -105,6 +105,8 @@ pub enum MemberProbe {
     },
     /// It waits to be initialised or to join.
     Waits,
+    /// It waits to replace its damaged metadata.
+    Damaged,
     Silent,
     /// This host finds no address for its name.
     Unresolved,
@@ -114,6 +116,7 @@ pub async fn probe(status: impl Future<Output = Result<GroupStatus, AdminError>>
     match timeout(STATUS_TIMEOUT, status).await {
         Ok(Ok(status)) => MemberProbe::Member(status),
         Ok(Err(AdminError::NotInitialised { .. })) => MemberProbe::Waits,
+        Ok(Err(AdminError::Damaged { .. })) => MemberProbe::Damaged,
         Ok(Err(_)) | Err(_) => MemberProbe::Silent,
     }
 }
@@ -237,6 +240,7 @@ impl Member {
         let (state, own) = match answer {
             MemberProbe::Silent => (State::Down, None),
             MemberProbe::Unresolved => (State::Unresolved, None),
+            MemberProbe::Damaged => (State::Damaged, None),
             MemberProbe::Waits => (State::NoMember, None),
             MemberProbe::Member(own) | MemberProbe::Unreachable { status: own, .. }
                 if own.cluster != status.cluster =>

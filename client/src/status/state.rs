@@ -38,6 +38,8 @@ pub enum State {
     /// A daemon that waits for a cluster does.
     #[strum(to_string = "no member")]
     NoMember,
+    /// It waits to replace its damaged metadata.
+    Damaged,
     /// It answers a request for its status with an error.
     #[strum(transparent)]
     Refusing(Refusal),

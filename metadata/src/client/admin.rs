@@ -5,6 +5,7 @@ mod survey;
 
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use torus_dial::Dial;
@@ -18,7 +19,7 @@ use crate::rpc::admin::{
 };
 use crate::rpc::link::{Link, Links, OwnCluster};
 use crate::rpc::workers::{WorkerAction, WorkersReply};
-use crate::rpc::{Failure, call_failed, orders};
+use crate::rpc::{DAMAGED, Failure, call_failed, orders};
 use crate::service::error::Error;
 
 /// How long a call looks for the leader.
@@ -313,7 +314,17 @@ async fn status_of(
     address: &str,
     target: Target,
 ) -> Result<StatusResult, AttemptError> {
-    with_timeout(STATUS_TIMEOUT, stub(links, address)?.status(target)).await
+    await_status(stub(links, address)?.status(target)).await
+}
+
+async fn await_status(
+    call: impl Future<Output = Result<tonic::Response<StatusResult>, Status>>,
+) -> Result<StatusResult, AttemptError> {
+    let with_header = call.map_ok(|reply| match reply.metadata().contains_key(DAMAGED) {
+        true => tonic::Response::new(Err(Denied::Damaged)),
+        false => reply,
+    });
+    with_timeout(STATUS_TIMEOUT, with_header).await
 }
 
 async fn send(links: &Links, address: &str, change: &Change) -> Result<ChangeResult, AttemptError> {

@@ -9,6 +9,7 @@ use futures::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response as Reply, Status, Streaming};
 use torus_base::chain;
 use torus_blockstore::PeerId;
@@ -28,7 +29,7 @@ use crate::rpc::admin::{
 };
 use crate::rpc::files::{FileReport, UnwrittenFile};
 use crate::rpc::workers::{self, TroubledWorkers, WorkersReply, WorkersRequest};
-use crate::rpc::{Failure, caller};
+use crate::rpc::{DAMAGED, Failure, caller};
 use crate::server::access::{self, Privilege};
 
 /// How often `init` checks whether the members are voters.
@@ -228,12 +229,17 @@ impl AdminService for Admin {
 
     async fn status(&self, target: Request<Target>) -> Answer<StatusResult> {
         self.check(&target, Privilege::Any)?;
-        Ok(Reply::new(match target.into_inner() {
-            None => self.status(),
-            Some(address) => {
-                let found = AdminClient::probe(&self.0.tuning.dial, &address).await;
-                found.unwrap_or(Err(Denied::Unreachable(address)))
+        let Some(address) = target.into_inner() else {
+            let mut reply = Reply::new(self.status());
+            if self.0.is_damaged() {
+                reply.metadata_mut().insert(DAMAGED, MetadataValue::from_static("1"));
             }
+            return Ok(reply);
+        };
+        let found = AdminClient::probe(&self.0.tuning.dial, &address).await;
+        Ok(Reply::new(match found {
+            Some(Err(Denied::Damaged)) => Err(Failure::Unavailable.into()),
+            found => found.unwrap_or(Err(Denied::Unreachable(address))),
         }))
     }
 

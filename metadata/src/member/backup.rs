@@ -85,8 +85,8 @@ pub(super) async fn create_group(core: &Core, backup: Backup) -> Result<Restored
     let last = Position { term: backup.info.term, index: backup.info.index };
     // If the backup is of the future, the present clock is behind.
     let now_ms = now_ms().max(backup.info.created_ms);
-    let mut machine = backup.machine.into_next_generation(now_ms);
-    let node = machine.state.found_group(core.options.peer, &core.options.address);
+    let founder = (core.options.peer, &*core.options.address);
+    let (machine, node) = backup.machine.into_new_group(now_ms, founder, "a backup");
     let generation = machine.state.generation;
     let [cluster_id, group] = [cluster, Uuid::new_v4()].map(|name| *name.as_bytes());
     let identity = Identity { cluster: cluster_id, group, node: node.0 };
@@ -117,9 +117,7 @@ async fn create_folder(
     remove(dir)?;
     let failed = |source| torus_raft::Error::Io { path: dir.clone(), source };
     std::fs::rename(&building, dir).map_err(failed)?;
-    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = std::fs::File::open(parent.unwrap_or(Path::new(".")));
-    parent.and_then(|parent| parent.sync_all()).map_err(failed)
+    torus_base::sync_parent(dir).map_err(failed)
 }
 
 fn remove(dir: &Path) -> Result<(), torus_raft::Error> {

@@ -179,10 +179,14 @@ impl Core {
     /// The node, or the failure of a daemon without one. A daemon with a damaged folder belongs to a cluster, so nobody
     /// must be advised to create one.
     pub(super) fn member(&self) -> Result<Arc<RaftNode>, Failure> {
-        self.node().ok_or(match self.former_members.get() {
-            Some(_) => Failure::Unavailable,
-            None => Failure::NotInitialised,
-        })
+        let failure =
+            || if self.is_damaged() { Failure::Unavailable } else { Failure::NotInitialised };
+        self.node().ok_or_else(failure)
+    }
+
+    /// Whether it waits to replace its damaged folder.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.former_members.get().is_some() && self.node().is_none()
     }
 
     pub(super) fn set_node(&self, node: RaftNode) -> Arc<RaftNode> {

@@ -19,6 +19,17 @@ pub(super) struct Damage {
     roster: Option<Roster>,
 }
 
+/// Why there is nobody to ask.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Unwelcome {
+    #[error("no member of its cluster answers")]
+    NoAnswer,
+    #[error(
+        "the cluster no longer lists this peer: after a recovery, restart it with --join; if it was removed, stop it"
+    )]
+    Removed,
+}
+
 impl Damage {
     /// Returns the `error` of a start again unless it is damage, and there are members to ask. They become the
     /// [targets](Core::targets) of `core`.
@@ -58,19 +69,32 @@ impl Damage {
 
     /// Those of `targets` that may be asked. An address that only the roster names may be another cluster's by now, or the
     /// cluster may have removed this daemon.
-    pub(super) async fn trusted(&self, core: &Core, targets: &[String]) -> Vec<String> {
-        let trusted = async |target: &String| {
+    pub(super) async fn trusted(
+        &self,
+        core: &Core,
+        targets: &[String],
+    ) -> Result<Vec<String>, Unwelcome> {
+        let check = async |target: &String| {
             let Some(roster) = self.roster.as_ref().filter(|it| it.others.contains(target)) else {
-                return Some(target.clone());
+                return Ok(target.clone());
             };
-            let found = AdminClient::probe(&core.tuning.dial, target).await?.ok()?;
+            let found = AdminClient::probe(&core.tuning.dial, target).await.and_then(Result::ok);
+            let found = found.filter(|it| *it.cluster.as_bytes() == roster.cluster);
+            let members = found.ok_or(Unwelcome::NoAnswer)?.members;
             let addresses = [&roster.own, &core.options.address];
             let is_expected = !core.options.join.is_empty()
-                || found.members.iter().any(|member| addresses.contains(&&member.address));
-            (*found.cluster.as_bytes() == roster.cluster && is_expected).then(|| target.clone())
+                || members.iter().any(|member| addresses.contains(&&member.address));
+            is_expected.then(|| target.clone()).ok_or(Unwelcome::Removed)
         };
-        let asked: Vec<_> = targets.iter().map(trusted).collect();
-        join_all(asked).await.into_iter().flatten().collect()
+        let checks: Vec<_> = targets.iter().map(check).collect();
+        let answers = join_all(checks).await;
+        let is_removed = answers.contains(&Err(Unwelcome::Removed));
+        let trusted: Vec<_> = answers.into_iter().flatten().collect();
+        match (trusted.is_empty(), is_removed) {
+            (false, _) => Ok(trusted),
+            (true, false) => Err(Unwelcome::NoAnswer),
+            (true, true) => Err(Unwelcome::Removed),
+        }
     }
 
     /// Makes room for the new member, which the cluster has accepted.

@@ -109,7 +109,7 @@ pub(super) async fn run(
 
 /// Refuses to create a cluster if this daemon or one of `targets` may belong to one already.
 async fn no_cluster_exists(core: &Core, targets: &[String]) -> Result<(), Denied> {
-    if core.former_members.get().is_some() {
+    if core.is_damaged() {
         return Err(Denied::Joining(targets.join(", ")));
     }
     for target in targets {
@@ -139,6 +139,9 @@ async fn handle_as_member(core: &Arc<Core>, request: OperatorRequest) {
 
 /// Creates a cluster with this daemon as its only member.
 async fn create_cluster(core: &Arc<Core>, options: InitOptions) -> Result<Membership, Denied> {
+    if let Some(cluster) = core.options.blocks_of {
+        return Err(Denied::HasBlocks(cluster));
+    }
     if !block_size_is_valid(options.block_size) {
         return Err(Denied::Refused(Refusal::BLOCK_SIZE));
     }
@@ -243,12 +246,12 @@ enum JoinResult {
 /// Asks the cluster once to let this daemon join.
 async fn try_join(core: &Core, targets: &[String], damage: Option<&Damage>) -> JoinResult {
     let targets = match damage {
-        Some(damage) => damage.trusted(core, targets).await,
+        Some(damage) => match damage.trusted(core, targets).await {
+            Ok(trusted) => trusted,
+            Err(why) => return JoinResult::NotYet(why.to_string()),
+        },
         None => targets.to_vec(),
     };
-    if targets.is_empty() {
-        return JoinResult::NotYet("no member answers that still counts on this daemon".to_owned());
-    }
     let (peer, level) = (core.options.peer, core.tuning.level);
     let applicant = Applicant { peer, address: core.options.address.clone(), level };
     let cluster = AdminClient::over(core.tuning.dial.clone(), targets.iter().cloned());

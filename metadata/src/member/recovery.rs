@@ -75,7 +75,16 @@ impl OfflineMember {
 
     /// The peer that its daemon has registered.
     pub fn peer(&self) -> Option<&Peer> {
-        self.machine.state.peers.values().find(|peer| peer.node == Some(self.node()))
+        // The founder of a cluster has never joined it, so only its address links it to its peer.
+        let is_own = |peer: &&Peer| match peer.node {
+            Some(node) => node == self.node(),
+            None => Some(&*peer.address) == self.address(),
+        };
+        let peers = self.machine.state.peers.values();
+        let (linked, unlinked): (Vec<_>, Vec<_>) =
+            peers.filter(is_own).partition(|it| it.node.is_some());
+        // A peer that was replaced may have had the same address.
+        linked.first().or(unlinked.first().filter(|_| unlinked.len() == 1)).copied()
     }
 
     /// Its address in the group's membership, if it was still a member.
@@ -114,8 +123,8 @@ impl OfflineMember {
         peer: PeerId,
     ) -> Result<Restored, RecoverError> {
         let (cluster, last) = (self.cluster(), self.recovered.last);
-        let mut machine = self.machine.into_next_generation(now_ms());
-        let node = machine.state.found_group(peer, address);
+        let origin = format!("the peer at {address}");
+        let (machine, node) = self.machine.into_new_group(now_ms(), (peer, address), &origin);
         let generation = machine.state.generation;
         let group = *Uuid::new_v4().as_bytes();
         let identity = Identity { cluster: *cluster.as_bytes(), group, node: node.0 };

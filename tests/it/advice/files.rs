@@ -247,6 +247,19 @@ fn a_file_that_cannot_be_written_again_is_reported() {
 }
 
 #[test]
+fn the_metadata_names_a_peer_that_no_other_file_names() {
+    let cluster = &mut start(&[1], 1);
+    cluster.fill("db", 1, "d");
+    cluster.stop(0);
+    for name in ["peer", "block/superblock"] {
+        fs::remove_file(cluster.data_dir(0).join(name)).unwrap();
+    }
+    cluster.restart(0);
+    cluster.wait_until_healthy(BOUND);
+    cluster.assert_filled("db", 1, "d");
+}
+
+#[test]
 fn the_only_daemon_gets_a_new_key() {
     let cluster = &mut start(&[1], 1);
     cluster.fill("db", 1, "d");

@@ -230,18 +230,33 @@ fn of_absent(
             AddressTaken,
             format!("another peer has the address of {name}: give each its own address{remove}"),
         ),
-        State::NoMember => {
-            let address = daemon.address.as_deref().unwrap_or_default();
-            let replace = or(format!(
-                ", or if that is lost, start it with an empty one, --join and a token, and then run \
-                 'torusctl peer replace {handle} {address} --force'"
-            ));
-            let message = "has no metadata: start it with the peer's data directory";
-            (AddressTaken, format!("the daemon at the address of {name} {message}{replace}"))
-        }
+        State::NoMember => (AddressTaken, without_metadata(may_remove, name, handle, daemon)),
+        State::Damaged => (
+            PeerDown,
+            format!(
+                "{name} has damaged metadata, and gets it again when a majority of the voters runs \
+                 without it: start them; if they are lost, see 'torusctl recover --help'"
+            ),
+        ),
         State::Refusing(refusal) => (PeerDown, format!("{name} refuses requests: {refusal}")),
     };
     Some(Problem { is_tentative: *state == State::Silent, ..code.problem(message) })
+}
+
+/// The daemon does not say whether it has the peer's blocks.
+fn without_metadata(may_remove: bool, name: &str, handle: &str, daemon: &Daemon) -> String {
+    let message = format!(
+        "the daemon at the address of {name} has no metadata: start it with the peer's data \
+         directory; if only 'metadata' is missing there, restart it with --join"
+    );
+    if !may_remove {
+        return message;
+    }
+    let address = daemon.address.as_deref().unwrap_or_default();
+    format!(
+        "{message}; if all is lost, start it with an empty one, --join and a token, and then run \
+         'torusctl peer replace {handle} {address} --force'"
+    )
 }
 
 /// What happens to the blocks of an absent peer.

@@ -222,6 +222,7 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
     for state in [
         State::OtherMember,
         State::NoMember,
+        State::Damaged,
         State::Down,
         State::Unresolved,
         State::Failed,
@@ -241,7 +242,8 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
         address-taken: a daemon of another cluster has the address of peer 3 (127.0.0.1:40003): start the right one
         old-version: peer 2 (127.0.0.1:40002) has an older version than others: upgrade it, as new features require all peers to be upgraded
         address-taken: another peer has the address of peer 3 (127.0.0.1:40003): give each its own address, or if it is gone for good, run 'torusctl peer remove 3 --force'
-        address-taken: the daemon at the address of peer 3 (127.0.0.1:40003) has no metadata: start it with the peer's data directory, or if that is lost, start it with an empty one, --join and a token, and then run 'torusctl peer replace 3 127.0.0.1:40003 --force'
+        address-taken: the daemon at the address of peer 3 (127.0.0.1:40003) has no metadata: start it with the peer's data directory; if only 'metadata' is missing there, restart it with --join; if all is lost, start it with an empty one, --join and a token, and then run 'torusctl peer replace 3 127.0.0.1:40003 --force'
+        peer-down: peer 3 (127.0.0.1:40003) has damaged metadata, and gets it again when a majority of the voters runs without it: start them; if they are lost, see 'torusctl recover --help'
         peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 3 --force'
         peer-down: the name of peer 3 (127.0.0.1:40003) does not resolve: check DNS or /etc/hosts; the peer may be running
         store-failed: the store of peer 3 (127.0.0.1:40003) failed, so the peer counts as down: check its disk and its log, then restart its daemon unless it recovers, or if it is gone for good, run 'torusctl peer remove 3 --force'

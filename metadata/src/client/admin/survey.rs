@@ -8,7 +8,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
 use uuid::Uuid;
 
-use super::{AdminClient, STATUS_TIMEOUT, with_timeout};
+use super::{AdminClient, await_status};
 use crate::client::attempts::{AttemptError, Round};
 use crate::rpc::admin::{AdminError, GroupStatus};
 use crate::rpc::link::{Link, Links};
@@ -74,7 +74,7 @@ impl AdminClient {
     ) -> Result<(String, GroupStatus, Option<String>), AdminError> {
         let (link, began, mut grace) = (&link, Instant::now(), None);
         let ask = |address| async move {
-            let answer = async { with_timeout(STATUS_TIMEOUT, link(address)?.introduce()).await };
+            let answer = async { await_status(link(address)?.introduce()).await };
             (address, answer.await)
         };
         let asked = self.addresses.iter().map(String::as_str).map(ask);
@@ -101,6 +101,8 @@ impl AdminClient {
                     answers.push(Answer { address, cluster: status.cluster, members, has_leader });
                     statuses.push(status);
                 }
+                // Nobody must be advised to create a cluster then.
+                Ok(Err(_)) if matches!(denied, Some(AdminError::Damaged { .. })) => {}
                 Ok(Err(reason)) => denied = Some(reason.at(address)),
                 // It may be another cluster that refuses this user.
                 Err(AttemptError::Forbidden(why)) => denied = Some(AdminError::Forbidden { why }),

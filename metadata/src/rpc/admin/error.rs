@@ -34,6 +34,12 @@ pub enum AdminError {
     /// The daemon does not belong to a cluster yet.
     #[error("the daemon at {address} is not part of a cluster yet; run 'torusctl init'")]
     NotInitialised { address: String },
+    /// The daemon belongs to a cluster, but cannot take part.
+    #[error("the daemon at {address} has damaged metadata, and waits to get it from the others")]
+    Damaged { address: String },
+    /// A new cluster could never use them.
+    #[error("the daemon at {address} has blocks of cluster {cluster}, but no metadata")]
+    HasBlocks { address: String, cluster: Uuid },
     #[error("the daemon at {address} already belongs to cluster {cluster}")]
     AlreadyMember { address: String, cluster: Uuid },
     /// The daemon was told to join another cluster, so it cannot create one.
@@ -183,6 +189,11 @@ pub(crate) enum Denied {
         #[n(1)]
         needed: FeatureLevel,
     },
+    #[n(18)]
+    HasBlocks(#[cbor(n(0), with = "torus_blockstore::uuid_bytes")] Uuid),
+    /// It is sent as a [header](crate::rpc::DAMAGED).
+    #[n(19)]
+    Damaged,
 }
 
 impl From<Failure> for Denied {
@@ -214,6 +225,8 @@ impl Denied {
             Self::Alone => AdminError::Alone { address },
             Self::UnusableBackup(why) => AdminError::UnusableBackup { address, why },
             Self::OtherCluster(found) => AdminError::OtherCluster { address, found },
+            Self::Damaged => AdminError::Damaged { address },
+            Self::HasBlocks(cluster) => AdminError::HasBlocks { address, cluster },
             Self::Level { known, needed } => AdminError::Level { known, needed },
         }
     }

@@ -67,11 +67,20 @@ pub(super) fn expect_nothing(lock: &Lock) -> io::Result<()> {
     Acknowledged { sequence: 0, manifest: ManifestEnd { number, len: 0 } }.store(lock.dir())
 }
 
-/// Gives deleted files their names back. RocksDB ignores those that it had deleted itself.
+/// Gives files their names back that were deleted, or replaced by an empty one, as logrotate does. RocksDB ignores those
+/// that it had deleted itself.
+///
+/// If a file differs from its spare in another way, the check decides whether it has all that was acknowledged.
 fn restore_names(dir: &Path) -> io::Result<Files> {
-    let files = Files::list(dir)?;
-    for name in files.spares.difference(&files.names) {
-        fs::hard_link(name.spare(dir), name.path(dir))?;
+    let is_empty = |path: &Path| path.metadata().map(|found| found.len() == 0);
+    for name in Files::list(dir)?.spares {
+        let (path, spare) = (name.path(dir), name.spare(dir));
+        if path.exists() && is_empty(&path)? && !is_empty(&spare)? {
+            fs::remove_file(&path)?;
+        }
+        if !path.exists() {
+            fs::hard_link(spare, path)?;
+        }
     }
     Files::list(dir)
 }
