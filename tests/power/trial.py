@@ -101,7 +101,8 @@ class Trial:
     def summary(self) -> str:
         assert self._cluster
         hosts = self._cluster.hosts
-        return f"{self.round} rounds, {hosts.cuts} cuts ({hosts.cuts_in_flush} in a flush), {hosts.torn_disks} torn disks"
+        cuts = f"{hosts.cuts} cuts ({hosts.cuts_in_flush} in a flush)"
+        return f"{self.round} rounds, {cuts}, {hosts.torn_disks} torn disks"
 
     def keep_evidence(self) -> None:
         """Adds the status to the logs, and the data directories without their blocks."""
