@@ -118,7 +118,7 @@ impl Machine {
         let incident = crate::model::Incident { at_ms: now_ms, kind, subject, message };
         let record = Command::RecordIncident(incident);
         if record.level() <= self.state.level() {
-            self.change(record).expect("an incident is never refused");
+            assert!(self.change(record).is_ok(), "an incident is never refused");
         }
         let mut machine = self.into_next_generation(now_ms);
         let node = machine.state.found_group(peer, address);
