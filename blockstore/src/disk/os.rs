@@ -238,7 +238,9 @@ impl DiskFile for OsFile {
             // Most file systems have no such mark, and need none. The daemon reports those that would.
             _ = self.mark_in_place();
         }
-        match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), 0, length)) {
+        // XFS needs free space for the whole range, also for the part that it has (`xfs_alloc_file_space` in Linux).
+        let added = length - present;
+        match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), present, added)) {
             // Some file systems reserve space only for data that is written.
             Err(Errno::OPNOTSUPP) => {
                 let zeros = vec![0; 1 << 20];

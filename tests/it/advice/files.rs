@@ -347,3 +347,26 @@ fn a_store_on_btrfs_is_overwritten_in_place_or_reported() {
     });
     cluster.assert_filled("db", 2, "d");
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_store_that_takes_most_of_an_xfs_gets_its_intent_log_and_can_grow() {
+    let cluster = &mut Cluster::bare("256MiB");
+    let _disk = ImageDisk::mount_as("xfs", cluster.data_dir(0), 512 << 20);
+    cluster.add_daemon_on(1, &["--class", "ssd"]);
+    cluster.form(&ClusterOptions { replication: 1, ..ClusterOptions::default() });
+    cluster.fill("db", 2, "d");
+    let blocks = cluster.data_dir(0).join(BLOCKS);
+    let wait_for_log_after = |slots: u64| {
+        wait_until("the intent log follows the slots", BOUND, || {
+            let length = fs::metadata(&blocks).unwrap().len();
+            if length > slots { Ok(()) } else { Err(length) }
+        });
+    };
+    wait_for_log_after(256 << 20);
+    cluster.set_size("272MiB");
+    restart_with(cluster, 0, &["--class", "ssd"]);
+    wait_for_log_after(272 << 20);
+    cluster.assert_filled("db", 2, "d");
+    cluster.stop(0);
+}
