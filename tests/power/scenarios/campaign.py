@@ -48,7 +48,7 @@ class Campaign:
         self._writers = {}
         for name, options in volumes.items():
             # These keep old data for a while, and would fill the cluster.
-            pause = 0.08 if "--cold-after" in options or "--history" in options else 0.01
+            pause = 0.25 if "--history" in options else 0.08 if "--cold-after" in options else 0.01
             self._writers[name] = Writer(cluster, name, VOLUME_SIZE, dice, pause)
         self._admin = Admin(cluster, self._writers, dice)
         for name, options in volumes.items():
