@@ -1,5 +1,6 @@
 //! Blocks move to their new places when the ring changes.
 
+use std::fs;
 use std::time::Duration;
 
 use torus_tests::{Cluster, ClusterOptions, History, NbdServer, Random, wait_until};
@@ -156,6 +157,39 @@ fn flushed_writes_survive_client_crashes_during_ring_changes() {
     }
     let history = close(server, load);
     assert_all_there(&mut cluster, history);
+}
+
+#[test]
+fn waiting_for_health_moves_the_blocks_of_dead_clients_or_names_their_volumes() {
+    let options = ClusterOptions { replication: 2, size: "256MiB", ..ClusterOptions::default() };
+    let mut cluster = Cluster::start(&options);
+    let key = cluster.folder().join("key");
+    fs::write(&key, "a passphrase for this test").unwrap();
+    let key = key.to_str().unwrap();
+    cluster.ctl(&["volume", "create", "secret", "64MiB", "--encrypt", "--key-file", key]).success();
+    cluster.create_volume("disk", "64MiB");
+    let content = vec![7; 16 << 20];
+    for arguments in [&["secret", "--key-file", key][..], &["disk"]] {
+        let mut server = cluster.serve_all(arguments);
+        let mut client = server.connect().unwrap();
+        client.write(0, &content).unwrap();
+        client.flush().unwrap();
+        server.kill9();
+    }
+    let fourth = cluster.add_daemon();
+    cluster.wait_for_peers(4);
+    cluster.ctl(&["peer", "add", &cluster.address(fourth)]).success();
+
+    wait_until("only the volume that needs a key is left", BOUND, || {
+        let waited = cluster.ctl(&["wait", "--healthy", "--timeout", "3s"]);
+        assert_ne!(waited.code, 0, "{waited}");
+        if waited.stderr.contains("are opened again: secret)") { Ok(()) } else { Err(waited) }
+    });
+    cluster.serve_all(&["secret", "--key-file", key]).stop();
+    cluster.wait_until_healthy(BOUND);
+    let server = cluster.serve("disk");
+    assert!(server.connect().unwrap().read(0, 16 << 20).unwrap() == content);
+    server.stop();
 }
 
 #[test]

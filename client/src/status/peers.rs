@@ -5,7 +5,7 @@ use serde::Serialize;
 use torus_blockstore::{Geometry, PeerId};
 use torus_distributor::{PeerError, REBALANCE_WORKER, Refusal, Status, reserve_blocks};
 use torus_health::miscounting;
-use torus_metadata::{Peer, Presence, Site, Symptoms};
+use torus_metadata::{Peer, Presence, Site, Symptoms, Volume, Window};
 
 use super::classes::{Class, classes};
 use super::group::{Group, Member};
@@ -16,7 +16,7 @@ use crate::peers::probe::Statuses;
 use crate::peers::space::Free;
 use crate::size::Bytes;
 use crate::status::state::{Role, State};
-use crate::text::{count, natural_order, percent};
+use crate::text::{count, natural_order, percent, some_names};
 
 /// All peers.
 #[derive(Debug, Serialize)]
@@ -32,6 +32,10 @@ pub struct Peers {
     pub used: u64,
     /// Of all that answer.
     pub blocks_to_move: u64,
+    /// The volumes whose last client has died with a part of the log in other places than the ring has for it.
+    /// The next recovery looks there, so these copies stay until then.
+    #[serde(skip)]
+    pub left_open: Vec<Volume>,
     #[serde(skip)]
     pub safety: Safety,
     #[serde(skip)]
@@ -290,6 +294,7 @@ impl Peers {
             size: storing().filter_map(|row| row.size).sum(),
             used: storing().filter_map(|row| row.used).sum(),
             blocks_to_move: peers.iter().filter_map(Row::blocks_to_move).sum(),
+            left_open: left_open(metadata),
             safety,
             has_majority: running >= majority && !group.lacks_room(),
             has_leader: group.leader.is_some(),
@@ -339,12 +344,24 @@ impl Peers {
             (false, blocks) => {
                 let work = self.peers.iter().filter_map(|row| row.work.as_ref());
                 let rate = work.map(|work| work.bytes_per_second).sum();
-                format!("{} to move at {}/s", count(blocks, "block"), Bytes(rate))
+                let moving = format!("{} to move at {}/s", count(blocks, "block"), Bytes(rate));
+                if self.left_open.is_empty() {
+                    moving
+                } else {
+                    let names = some_names(self.left_open.iter().map(|volume| &*volume.name));
+                    format!("{moving} (some wait until these volumes are opened again: {names})")
+                }
             }
         };
         let used = share(self.used, self.size);
         format!("{up} of {} up, {used} of {} used, {moving}", self.peers.len(), Bytes(self.size))
     }
+}
+
+fn left_open(metadata: &Metadata) -> Vec<Volume> {
+    let is_misplaced = |it: &Window| it.ring != metadata.ring.version || !it.excluded.is_empty();
+    let unlocked = metadata.volumes.iter().filter(|volume| volume.lock.is_none());
+    unlocked.filter(|volume| volume.windows.iter().any(is_misplaced)).cloned().collect()
 }
 
 /// `5.0 GiB (25%)`

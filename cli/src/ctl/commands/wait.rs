@@ -1,5 +1,6 @@
 //! `torusctl wait`: returns when the cluster is healthy and every block has its copies in place.
 
+use std::slice;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -11,6 +12,7 @@ use torus_client::status::problems::{ProblemCode, Severity, problems};
 use torus_client::volumes::opening::recover_left;
 use torus_client::{Code, Failure};
 use torus_host::output;
+use torus_metadata::Volume;
 
 use crate::ctl::arguments::WaitArguments;
 use crate::report::Report;
@@ -62,8 +64,15 @@ async fn look(
     // The daemons may be starting.
     let overview = Overview::read(cluster).await.map_err(|failure| failure.line())?;
     warn_of_workers(&overview, workers);
-    recover_exposed(cluster, &overview).await;
+    let exposed = overview.store.as_ref().map(exposed).unwrap_or_default();
+    recover(cluster, exposed.into_iter().filter(|it| it.lock.is_none())).await;
     obstacle(&overview).map_or(Ok(()), Err)?;
+    if let Some(peers) = overview.store.as_ref().map(|it| &it.peers).filter(|it| !it.balanced) {
+        if peers.blocks_to_move > 0 {
+            recover(cluster, peers.left_open.iter().filter(|it| it.trashed.is_none())).await;
+        }
+        return Err(peers.summary());
+    }
     // Not the newest one each time: in a busy cluster, some peer is always a moment behind.
     counts(&overview, *since.insert(earlier.unwrap_or(overview.group.revision)))
 }
@@ -96,23 +105,19 @@ fn counts(overview: &Overview, revision: u64) -> Result<Counts, String> {
     Ok(counts)
 }
 
-/// Moves the last writes of dead clients to all peers that they should be on. Nobody else would before the volume is
+/// Lets the last writes of dead clients move to the peers that they should be on. Nobody else would before the volume is
 /// opened again, perhaps never.
-async fn recover_exposed(cluster: &Cluster, overview: &Overview) {
-    let exposed = overview.store.as_ref().map(exposed).unwrap_or_default();
-    let left: Vec<_> = exposed.into_iter().filter(|it| it.lock.is_none()).cloned().collect();
-    if !left.is_empty()
-        && let Err(failure) = recover_left(cluster, &left).await
-    {
-        // The cluster is not healthy then, which says what to do.
-        tracing::debug!(
-            error = failure.line(),
-            "cannot recover the volumes that dead clients left open"
-        );
+async fn recover(cluster: &Cluster, volumes: impl Iterator<Item = &Volume>) {
+    for volume in volumes {
+        // One at a time: a volume whose key is missing must not hold up the others.
+        if let Err(failure) = recover_left(cluster, slice::from_ref(volume)).await {
+            // The cluster is not healthy then, which says what to do.
+            tracing::debug!(error = failure.line(), "cannot recover what a dead client left open");
+        }
     }
 }
 
-/// Why the cluster is not healthy.
+/// Why the cluster is not healthy, apart from blocks that have yet to move.
 fn obstacle(overview: &Overview) -> Option<String> {
     let mut problems = problems(overview);
     // Hosts are restarted one by one during maintenance, and scripts wait for the copies in between.
@@ -127,12 +132,8 @@ fn obstacle(overview: &Overview) -> Option<String> {
     if let Some(unknown) = problems.into_iter().find(|it| it.code == ProblemCode::StateUnknown) {
         return Some(unknown.message);
     }
-    let store = overview.store.as_ref()?;
-    let is_complete = store.peers.safety.is_complete();
-    if !is_complete {
-        return Some(store.peers.safety.line());
-    }
-    (!store.peers.balanced).then(|| store.peers.summary())
+    let safety = &overview.store.as_ref()?.peers.safety;
+    (!safety.is_complete()).then(|| safety.line())
 }
 
 #[cfg(test)]
