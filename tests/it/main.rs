@@ -65,6 +65,7 @@ mod moving;
 mod notify;
 mod openers;
 mod peers;
+mod processors;
 mod recover;
 mod refused;
 mod resize;
