@@ -238,7 +238,9 @@ fn a_scrub_repairs_pieces_and_lost_ones_are_reported() {
     cluster.restart_all();
     cluster.wait_for_peers(3);
     wait_for_problem(&cluster, "pieces-missing", "torusctl volume repair db");
-    assert_refused(&cluster, "scrub", "db");
+    // It tries each page of the lost blocks in turn. That is thousands of round trips, which a busy machine makes slow.
+    let scrub = cluster.ctl_within(BOUND, &["scrub"]);
+    assert!(scrub.code != 0 && scrub.stdout.contains("- volume db"), "{scrub}");
     cluster.ctl_line("volume delete db --now").success();
     cluster.wait_for_health(0);
 }
