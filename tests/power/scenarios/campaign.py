@@ -17,8 +17,10 @@ from waiting import in_background
 from writer import Writer, try_to_connect
 
 VOLUME_SIZE = 12 * MIB
-STORE_SIZE = 384 * MIB
-STORE_SIZE_MAX = 500 * MIB
+# The volumes need about 120 MiB on each peer, and fast writers leave 200 MiB of garbage for a moment. A store that gets
+# 80 % full shortens the history, and that warning waits for an operator.
+STORE_SIZE = 640 * MIB
+STORE_SIZE_MAX = 756 * MIB
 
 
 def volume_options(peers: int) -> dict[str, list[str]]:
