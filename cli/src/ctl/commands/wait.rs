@@ -1,6 +1,5 @@
 //! `torusctl wait`: returns when the cluster is healthy and every block has its copies in place.
 
-use std::slice;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -8,11 +7,11 @@ use torus_client::cluster::{Cluster, wait_for};
 use torus_client::records::cluster::ClusterResult;
 use torus_client::status::exposure::exposed;
 use torus_client::status::overview::Overview;
+use torus_client::status::peers::Peers;
 use torus_client::status::problems::{ProblemCode, Severity, problems};
 use torus_client::volumes::opening::recover_left;
 use torus_client::{Code, Failure};
 use torus_host::output;
-use torus_metadata::Volume;
 
 use crate::ctl::arguments::WaitArguments;
 use crate::report::Report;
@@ -20,6 +19,8 @@ use crate::report::Report;
 /// Peers of older versions do not say which revision their count is for, and learn of a change a little later than this
 /// program. So with those the cluster must still be healthy after this time.
 const STATUS_LAG: Duration = Duration::from_millis(300);
+/// The pause after a recovery has failed. Other clients can open the volume meanwhile.
+const RECOVERY_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(cluster: &Cluster, arguments: &WaitArguments) -> Result<Report, Failure> {
     let limit = arguments.timeout.unwrap_or(Duration::MAX);
@@ -64,13 +65,10 @@ async fn look(
     // The daemons may be starting.
     let overview = Overview::read(cluster).await.map_err(|failure| failure.line())?;
     warn_of_workers(&overview, workers);
-    let exposed = overview.store.as_ref().map(exposed).unwrap_or_default();
-    recover(cluster, exposed.into_iter().filter(|it| it.lock.is_none())).await;
+    recover_exposed(cluster, &overview).await;
     obstacle(&overview).map_or(Ok(()), Err)?;
     if let Some(peers) = overview.store.as_ref().map(|it| &it.peers).filter(|it| !it.balanced) {
-        if peers.blocks_to_move > 0 {
-            recover(cluster, peers.left_open.iter().filter(|it| it.trashed.is_none())).await;
-        }
+        recover_misplaced(cluster, peers).await?;
         return Err(peers.summary());
     }
     // Not the newest one each time: in a busy cluster, some peer is always a moment behind.
@@ -105,16 +103,36 @@ fn counts(overview: &Overview, revision: u64) -> Result<Counts, String> {
     Ok(counts)
 }
 
-/// Lets the last writes of dead clients move to the peers that they should be on. Nobody else would before the volume is
+/// Moves the last writes of dead clients to all peers that they should be on. Nobody else would before the volume is
 /// opened again, perhaps never.
-async fn recover(cluster: &Cluster, volumes: impl Iterator<Item = &Volume>) {
-    for volume in volumes {
-        // One at a time: a volume whose key is missing must not hold up the others.
-        if let Err(failure) = recover_left(cluster, slice::from_ref(volume)).await {
-            // The cluster is not healthy then, which says what to do.
-            tracing::debug!(error = failure.line(), "cannot recover what a dead client left open");
-        }
+///
+/// A volume that another client still shares is left alone: that one tells by the open log that a client has crashed.
+async fn recover_exposed(cluster: &Cluster, overview: &Overview) {
+    let exposed = overview.store.as_ref().map(exposed).unwrap_or_default();
+    let left: Vec<_> = exposed.into_iter().filter(|it| it.user().is_none()).cloned().collect();
+    if !left.is_empty()
+        && let Err(failure) = recover_left(cluster, &left).await
+    {
+        // The cluster is not healthy then, which says what to do.
+        tracing::debug!(
+            error = failure.line(),
+            "cannot recover the volumes that dead clients left open"
+        );
     }
+}
+
+/// The same for last writes that have all their copies, but in other places. That is not worth a prompt for a key.
+async fn recover_misplaced(cluster: &Cluster, peers: &Peers) -> Result<(), String> {
+    let left = peers.left_open.iter().filter(|it| it.user().is_none() && it.key.is_none());
+    let left: Vec<_> = left.cloned().collect();
+    if peers.blocks_to_move > 0
+        && !left.is_empty()
+        && let Err(failure) = recover_left(cluster, &left).await
+    {
+        sleep(RECOVERY_PAUSE).await;
+        return Err(failure.line());
+    }
+    Ok(())
 }
 
 /// Why the cluster is not healthy, apart from blocks that have yet to move.
