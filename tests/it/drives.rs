@@ -12,7 +12,10 @@ use crate::refused::{FAILURE, assert_refused};
 /// Asserts that `torusctl disk ARGUMENTS` is refused for this reason, and leaves the drive and the configuration alone.
 #[track_caller]
 fn assert_untouched(host: &Host, drive: &Drive, arguments: &str, reason: &str) {
-    let state = || (drive.changes(), host.sh("cat /etc/fstab /proc/mounts; ls -R /etc/torus"));
+    // Only the mounts of its own drives: a host inherits those of other tests, and loses them when these end.
+    let configuration = r#"cat /etc/fstab; ls -R /etc/torus
+        while read -r from rest; do [ ! -b "$from" ] || echo "$from $rest"; done </proc/mounts"#;
+    let state = || (drive.changes(), host.sh(configuration));
     let before = state();
     assert_refused(&host.try_sh(&format!("torusctl disk {arguments}")), FAILURE, reason);
     assert_eq!(state(), before);
