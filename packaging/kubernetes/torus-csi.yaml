@@ -62,7 +62,7 @@ spec:
       terminationGracePeriodSeconds: 120
       containers:
       - name: driver
-        image: torus:0.3.0
+        image: torus:0.4.0
         # kubelet finds the driver by this socket. It sends the escaped path as the authority of HTTP/2 (grpc-go, encodeAuthority).
         # The crate http allows escapes there only before an @.
         args:
@@ -123,7 +123,7 @@ spec:
       - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
       containers:
       - name: driver
-        image: torus:0.3.0
+        image: torus:0.4.0
         args: [controller, --socket, /csi/socket, --ready-file, /csi/ready]
         readinessProbe: {exec: {command: [test, -e, /csi/ready]}, periodSeconds: 5, timeoutSeconds: 10}
         resources: {"requests":{"cpu":"20m","memory":"32Mi"}}

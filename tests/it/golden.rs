@@ -33,6 +33,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("homes", Part::Homes),
     ("intent-log", Part::Homes),
     ("history", Part::History),
+    ("0.3.0", Part::History),
     ("level-11", Part::History),
 ];
 
@@ -41,6 +42,7 @@ const CODED_ARCHIVES: &[(&str, Access)] = &[
     ("level-9", Access::Insecure),
     ("0.2.0", Access::Credentials),
     ("balanced", Access::Credentials),
+    ("0.3.0", Access::Credentials),
 ];
 
 /// What `tests/golden/make` puts into an archive, in the order in which it has learnt to.

@@ -2,7 +2,7 @@
 peers: []
 
 # 'make image' builds it. Push it to your registry, or load it on each node.
-image: torus:0.3.0
+image: torus:0.4.0
 # Like [{name: registry}]
 imagePullSecrets: []
 
