@@ -286,7 +286,12 @@ fn check_homes(archive: &Archive) {
 
 fn check_history(archive: &Archive) {
     archive.holds("journal", &lines("first", WHOLE));
-    archive.says("volume history journal", "512 KiB");
+    // The two writes may be in one step or in two.
+    let history = archive.ctl("--json volume history journal").success();
+    let history: Value = serde_json::from_str(&history.stdout).unwrap();
+    let steps = history["steps"].as_array().unwrap().iter();
+    let written: u64 = steps.map(|step| step["written"].as_u64().unwrap()).sum();
+    assert_eq!(written, 2 * WHOLE as u64, "{history}");
     archive.ctl(&format!("volume clone journal then --as-of {}", archive.read("as-of"))).success();
     archive.holds("then", &lines("second", WHOLE));
 }
