@@ -282,6 +282,7 @@ fn a_flipped_bit_or_a_lost_file_keeps_no_peer_from_its_blocks() {
     drop(client);
     server.stop();
     let peer = cluster.peers()[0]["uuid"].clone();
+    cluster.wait_for_store_format(0);
     for name in ["peer", "cluster", "block/superblock"] {
         let path = cluster.data_dir(0).join(name);
         let intact = fs::read(&path).unwrap();
@@ -303,6 +304,7 @@ fn a_flipped_bit_or_a_lost_file_keeps_no_peer_from_its_blocks() {
         fs::remove_file(&path).unwrap();
         cluster.restart(0);
         cluster.wait_for_peers(1);
+        cluster.wait_for_store_format(0);
         assert_eq!(fs::read(&path).unwrap(), intact, "{name}");
         assert_eq!(cluster.peers()[0]["uuid"], peer);
         check(&mut cluster, &mut history);

@@ -1,10 +1,9 @@
 //! Counts the work of the disks for a request. Unlike times, the counts do not depend on the machine.
 
 use std::fs::{self, File};
-use std::time::Duration;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use torus_tests::{Cluster, ClusterOptions, Stopwatch, wait_until};
+use torus_tests::{Cluster, ClusterOptions, Stopwatch};
 
 const DAEMONS: [usize; 3] = [0, 1, 2];
 const DATA: &str = "block/data-current.blk";
@@ -18,11 +17,7 @@ fn start() -> Cluster {
         ..ClusterOptions::default()
     });
     cluster.create_volume("disk", "64MiB");
-    wait_until("the stores record synced lengths", Duration::from_secs(60), || {
-        let version =
-            |index| fs::read(cluster.data_dir(index).join("block/superblock")).unwrap()[8];
-        (DAEMONS.map(version) == [3; 3]).then_some(()).ok_or("a superblock has an older version")
-    });
+    DAEMONS.into_iter().for_each(|index| cluster.wait_for_store_format(index));
     cluster
 }
 

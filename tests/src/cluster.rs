@@ -488,6 +488,20 @@ impl Cluster {
         });
     }
 
+    /// Waits until a daemon's store has the newest format. A new or restored superblock names an older one, until the daemon has
+    /// read the feature level of the cluster.
+    #[track_caller]
+    pub fn wait_for_store_format(&self, index: usize) {
+        const VERSION_OFFSET: usize = 8;
+        const NEWEST: u8 = 3;
+        let path = self.data_dir(index).join("block/superblock");
+        wait_until("the store has the newest format", HEALTH_BOUND, || {
+            let superblock = fs::read(&path).map_err(|error| error.to_string())?;
+            let version = superblock[VERSION_OFFSET];
+            if version == NEWEST { Ok(()) } else { Err(format!("version {version}")) }
+        });
+    }
+
     /// Waits until `torusctl health` ends with `code`: 0 healthy, 1 degraded, 2 unavailable.
     #[track_caller]
     pub fn wait_for_health(&self, code: i32) {

@@ -22,10 +22,7 @@ impl TwoHosts {
     /// The first page of the volume is full of `a`, and flushed.
     fn with_a_flushed_page() -> (Self, NbdServer) {
         let mut hosts = Self::start();
-        wait_until("the store records synced lengths", BOUND, || {
-            let version = fs::read(hosts.cluster.data_dir(0).join("block/superblock")).unwrap()[8];
-            if version == 3 { Ok(()) } else { Err(version) }
-        });
+        hosts.cluster.wait_for_store_format(0);
         let server = hosts.cluster.serve("disk");
         flush_page(&server, b'a');
         (hosts, server)
