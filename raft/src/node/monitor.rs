@@ -129,19 +129,38 @@ async fn fatal(raft: &Raft) -> String {
     }
 }
 
+/// The state of the log's disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Disk {
+    Working,
+    Stalled,
+    Dead,
+}
+
+impl Disk {
+    /// The state after a check that finds a write `busy` for so long. One check never finds a working disk dead, as the whole
+    /// process may have been paused.
+    fn after(self, busy: Duration, limits: DiskLimits) -> Self {
+        match self {
+            _ if busy < limits.slow => Self::Working,
+            Self::Stalled | Self::Dead if busy >= limits.dead => Self::Dead,
+            _ => Self::Stalled,
+        }
+    }
+}
+
 /// Returns when a write to the log has taken longer than `limits.dead`.
 async fn stall(raft: &Raft, health: &Health, limits: DiskLimits) -> Duration {
-    let mut transferred = false;
+    let mut disk = Disk::Working;
     loop {
         tokio::time::sleep(limits.check).await;
         let busy = health.busy_for();
-        if busy >= limits.dead {
+        let before = disk;
+        disk = before.after(busy, limits);
+        if disk == Disk::Dead {
             return busy;
         }
-        if busy < limits.slow {
-            transferred = false;
-        } else if !transferred {
-            transferred = true;
+        if before == Disk::Working && disk == Disk::Stalled {
             let metrics = Watcher::of(raft).now();
             tracing::error!(busy_ms = busy.as_millis(), "a write to the Raft log has stalled");
             if let Some(to) = successor(&metrics).filter(|_| metrics.state.is_leader())
@@ -158,6 +177,16 @@ async fn stall(raft: &Raft, health: &Health, limits: DiskLimits) -> Duration {
 mod tests {
     use super::super::tests::three;
     use super::*;
+
+    #[test]
+    fn a_pause_of_the_process_during_a_write_is_no_dead_disk() {
+        let [check, slow, dead, pause] = [1, 5, 30, 3600].map(Duration::from_secs);
+        let limits = DiskLimits { check, slow, dead };
+        let disk = Disk::Working.after(pause, limits);
+        assert_eq!(disk, Disk::Stalled);
+        assert_eq!(disk.after(Duration::ZERO, limits), Disk::Working);
+        assert_eq!(disk.after(pause + check, limits), Disk::Dead);
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_leader_with_a_stalled_disk_transfers_the_leadership_and_then_fails() {
