@@ -83,6 +83,10 @@ pub async fn drain(
     let metadata = Metadata::read(cluster).await?;
     let leaving = metadata.find_to_change(names)?;
     check(&metadata, &leaving, &[], &statuses(&metadata).await)?;
+    if wait {
+        // From here on, Ctrl-C must say that the blocks keep moving.
+        observer.stop()?;
+    }
     let ring = cluster.change_ring(|ring| change(ring, &[], &ids(&leaving))).await?;
     if wait {
         wait_until_empty(cluster, &metadata, &leaving, ring.version, observer).await?;
