@@ -119,14 +119,20 @@ fn a_daemon_whose_files_were_deleted_says_so() {
     cluster.ctl(&["init", "--replication", "1"]).success();
     wait_for_answer(port, "/healthz", "200 OK");
 
-    fs::remove_dir_all(dir.join("block")).unwrap();
+    // The folder goes in one step, as the daemon may be creating files in it.
+    let delete = |name: &str| {
+        let gone = cluster.folder().join(name);
+        fs::rename(dir.join(name), &gone).unwrap();
+        fs::remove_dir_all(gone).unwrap();
+    };
+    delete("block");
     wait_for_answer(port, "/healthz", "the store failed");
     wait_for_answer(port, "/metrics", "torus_storage_failed 1");
     wait_for_status(&cluster, "failed, so the peer counts as down");
     assert_eq!(cluster.ctl(&["health"]).code, 2, "it was the only store");
 
     // Without its votes the daemon must not go on.
-    fs::remove_dir_all(dir.join("metadata")).unwrap();
+    delete("metadata");
     assert_eq!(daemon.wait(BOUND), 1, "{}", daemon.log());
     assert!(daemon.log().contains("metadata was deleted while"), "{}", daemon.log());
 }

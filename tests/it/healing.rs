@@ -97,6 +97,8 @@ fn a_peer_keeps_its_blocks_and_its_place_while_it_is_away() {
     cluster.stop(absent);
     wait_for_away(&cluster, 1);
     cluster.wait_for_balance();
+    // A copy is listed before its sync, and counted after it.
+    cluster.run_worker("rebalance");
     let moved = cluster.blocks_moved();
     assert!(moved > 0, "nothing was copied");
     cluster.restart(absent);

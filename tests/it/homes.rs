@@ -95,7 +95,10 @@ fn imports_with_one_copy_get_different_homes_and_never_spill() {
 #[test]
 fn four_copies_are_split_two_and_two() {
     let cluster = cluster(&["east", "east", "east", "west", "west", "west"], 4);
+    // A pass during the import would send blocks that are still on their way.
+    cluster.pause_worker("rebalance");
     cluster.fill("db", 12, "d");
+    cluster.run_worker("rebalance");
     for offset in 0..12 {
         let shown = cluster.ctl_line(&format!("ring explain db {offset}MiB")).success().stdout;
         let east = shown.lines().filter(|it| it.contains("east/") && !it.contains("no place"));

@@ -101,10 +101,15 @@ fn cloned_hosts_do_not_replace_each_other() {
 
     // A copy of a member takes nobody's place either, and says so at once.
     cluster.create_volume("disk", "16MiB");
-    let mut copy = start_copy(&original, "copy", &join);
+    // A running daemon renames files while they are copied.
+    let member = original.with_file_name("member");
+    cluster.pause(0);
+    run(&tool("cp"), [Path::new("-a"), &original, &member], BOUND).success();
+    cluster.resume(0);
+    let mut copy = start_copy(&member, "copy", &join);
     assert_eq!(copy.wait(BOUND), FAILURE, "{}", copy.log());
     assert!(copy.log().contains("is the same peer as this one"), "{}", copy.log());
-    let mut moved = start_copy(&original, "moved", &["--moved-from", &cluster.address(0)]);
+    let mut moved = start_copy(&member, "moved", &["--moved-from", &cluster.address(0)]);
     assert_eq!(moved.wait(BOUND), FAILURE, "{}", moved.log());
     assert!(moved.log().contains("is the same peer as this one"), "{}", moved.log());
     // Without --peer-address, it would use the address of the original.
@@ -160,6 +165,9 @@ fn two_hosts_and_a_daemon_that_only_votes_survive_the_loss_of_any() {
         let votes = status.stdout.contains("3 voters, 1 may fail");
         if votes { Ok(()) } else { Err(status) }
     });
+    // It gets its vote before it has registered, and before that change is committed.
+    cluster.wait_for_peers(3);
+    cluster.wait_for_health(0);
     let peers = cluster.peers();
     let voter = peers.iter().find(|peer| peer["address"] == *address).unwrap();
     assert_eq!((&voter["member"], &voter["size"]), (&false.into(), &0.into()), "{voter}");
@@ -248,6 +256,11 @@ fn status_tells_a_dead_peer_from_one_that_only_this_host_cannot_reach() {
     wait_until("the cluster begins", BOUND, || {
         let init = host.ctl(&first, &["init"]);
         if init.code == 0 { Ok(()) } else { Err(init) }
+    });
+    wait_until("all three vote", BOUND, || {
+        let status = host.ctl(&first, &["status"]);
+        let parts = ["3 voters, 1 may fail", "The cluster is healthy"];
+        if parts.iter().all(|part| status.stdout.contains(part)) { Ok(()) } else { Err(status) }
     });
     // Nothing that root sends to the third daemon arrives, unless the daemons send it.
     let rules = "add table ip t; add chain ip t o { type filter hook output priority 0; }; \

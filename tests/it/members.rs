@@ -23,12 +23,14 @@ fn members(cluster: &Cluster, role: &str) -> Vec<Value> {
     members.into_iter().filter(|member| member["role"] == role).collect()
 }
 
-/// Waits until there are `count` voters including the leader.
+/// Waits until there are `count` voters including the leader, and their change is committed.
 #[track_caller]
-fn wait_for_voters(cluster: &Cluster, count: usize) {
+pub(crate) fn wait_for_voters(cluster: &Cluster, count: usize) {
     wait_until(&format!("{count} voters"), BOUND, || {
-        let found = members(cluster, "voter").len() + members(cluster, "leader").len();
-        if found == count { Ok(()) } else { Err(cluster.ctl(&["member", "status"])) }
+        let group = cluster.ctl_json(&["member", "status"]);
+        let members = group["members"].as_array().expect("members");
+        let voters = members.iter().filter(|member| member["role"] != "learner").count();
+        if voters == count && group["joint"] == false { Ok(()) } else { Err(group) }
     });
 }
 

@@ -142,6 +142,8 @@ fn a_dead_peer_is_removed_by_force_and_its_copies_are_made_anew() {
         let list = cluster.ctl_json(&["peer", "list"]);
         if list["balanced"] == true { Ok(()) } else { Err(list) }
     });
+    // The last census may be from before the repair.
+    cluster.run_worker("census");
     assert_eq!(cluster.ctl(&["health"]).code, 0);
     server.stop();
 

@@ -84,6 +84,7 @@ fn one_of_three_members_recovers_the_volumes_and_old_members_are_refused() {
     cluster.restart(1);
     cluster.restart(2);
     voters(&cluster, 3);
+    cluster.wait_for_peers(3);
     cluster.create_volume("more", "64MiB");
     let members = cluster.ctl_json(&["member", "list"]);
     let ids = members["members"].as_array().unwrap().iter().map(|member| member["id"].as_u64());

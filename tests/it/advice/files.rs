@@ -162,9 +162,16 @@ fn replace(cluster: &Cluster, new: usize, message: &str) {
 #[test]
 fn each_file_can_be_deleted_under_a_running_daemon() {
     let mut site = Site::new();
+    let mut rewrites = 0;
     while let Some((kind, others)) = site.remove_next() {
         site.run_worker("files");
         site.run_worker("outages");
+        // The files of the log are back before RocksDB has opened them again.
+        rewrites += usize::from(kind.starts_with("metadata/log/") && !UNNEEDED.contains(&&*kind));
+        wait_until("the log is written again", MINUTE, || {
+            let said = site.cluster.said(0);
+            (said.matches("they were written again").count() >= rewrites).then_some(()).ok_or(said)
+        });
         wait_until(&format!("{kind} is back"), MINUTE, || {
             let files = site.files();
             let is_back = files.iter().any(|it| it.0 == kind && !others.contains(it));

@@ -150,7 +150,8 @@ fn mirrors(answers: &Answers) {
     let first = Site::start(answers);
     let second = Site::start(answers);
     let add_store = first.expand("backup store add file://$DIR/store");
-    first.json("volume create disk 8MiB");
+    // The mirror would open an empty volume for its first snapshot, and `demote` refuses an open one.
+    first.json("volume import $DIR/image disk");
     first.json(&add_store);
     second.json(&add_store);
     first.record("mirror add disk --every 10s");
