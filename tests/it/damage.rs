@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use torus_tests::{Cluster, ClusterOptions, History, PAGE, Random, wait_until};
 
+use crate::failed_store::wait_for_status;
 use crate::refused::{FAILURE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(60);
@@ -168,11 +169,11 @@ fn the_last_intact_copy_is_not_given_up_even_if_its_volume_is_in_the_trash() {
     file.sync_all().unwrap();
     let scrubbed = cluster.ctl_within(BOUND, &["scrub"]);
     assert!(scrubbed.stdout.contains("intact copy of"), "{scrubbed}");
-    wait_until("the census keeps status from advising a removal", BOUND, || {
-        let status = cluster.ctl(&["status"]);
-        let is_careful = status.stdout.contains("is down") && !status.stdout.contains("--force");
-        if is_careful { Ok(()) } else { Err(status) }
-    });
+    // The advice depends on a census that is taken when the peer counts as down.
+    wait_for_status(&cluster, "is down");
+    cluster.run_worker("census");
+    let status = cluster.ctl(&["status"]);
+    assert!(status.stdout.contains("is down") && !status.stdout.contains("--force"), "{status}");
     // The finding outlasts the daemon.
     let saved = cluster.data_dir(1).join("damaged");
     wait_until("the damage is saved", BOUND, || saved.metadata());

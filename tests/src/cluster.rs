@@ -492,10 +492,11 @@ impl Cluster {
     /// read the feature level of the cluster.
     #[track_caller]
     pub fn wait_for_store_format(&self, index: usize) {
+        const BOUND: Duration = Duration::from_secs(60);
         const VERSION_OFFSET: usize = 8;
         const NEWEST: u8 = 3;
         let path = self.data_dir(index).join("block/superblock");
-        wait_until("the store has the newest format", HEALTH_BOUND, || {
+        wait_until("the store has the newest format", BOUND, || {
             let superblock = fs::read(&path).map_err(|error| error.to_string())?;
             let version = superblock[VERSION_OFFSET];
             if version == NEWEST { Ok(()) } else { Err(format!("version {version}")) }
