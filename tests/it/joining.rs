@@ -10,6 +10,7 @@ use torus_tests::{
     run, slack, tool, wait_until,
 };
 
+use crate::recover::copy_dir;
 use crate::refused::{FAILURE, USAGE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -66,7 +67,7 @@ fn a_group_on_loopback_says_why_no_other_host_can_join() {
 /// Starts a daemon on a copy of `original`, with a port of its own.
 fn start_copy(original: &Path, name: &str, arguments: &[&str]) -> Process {
     let copy = original.with_file_name(name);
-    run(&tool("cp"), [Path::new("-a"), original, &copy], BOUND).success();
+    copy_dir(original, &copy);
     let mut command = Command::new(binary("torusd"));
     command.arg("--data-dir").arg(&copy).args(["--size", "64MiB"]).args(arguments);
     command.args(["--peer-address", &format!("127.0.0.1:{}", free_port())]);
@@ -89,7 +90,7 @@ fn cloned_hosts_do_not_replace_each_other() {
     let original = cluster.data_dir(0);
     cluster.stop(0);
     let image = original.with_file_name("image");
-    run(&tool("cp"), [Path::new("-a"), &original, &image], BOUND).success();
+    copy_dir(&original, &image);
     cluster.restart(0);
     let join = ["--join", &cluster.address(0)];
     let clones = ["clone-1", "clone-2"].map(|name| start_copy(&image, name, &join));
@@ -104,7 +105,7 @@ fn cloned_hosts_do_not_replace_each_other() {
     // A running daemon renames files while they are copied.
     let member = original.with_file_name("member");
     cluster.pause(0);
-    run(&tool("cp"), [Path::new("-a"), &original, &member], BOUND).success();
+    copy_dir(&original, &member);
     cluster.resume(0);
     let mut copy = start_copy(&member, "copy", &join);
     assert_eq!(copy.wait(BOUND), FAILURE, "{}", copy.log());

@@ -25,8 +25,8 @@ fn members(cluster: &Cluster, role: &str) -> Vec<Value> {
 
 /// Waits until there are `count` voters including the leader, and their change is committed.
 #[track_caller]
-pub(crate) fn wait_for_voters(cluster: &Cluster, count: usize) {
-    wait_until(&format!("{count} voters"), BOUND, || {
+pub(crate) fn wait_for_voters(cluster: &Cluster, count: usize, bound: Duration) {
+    wait_until(&format!("{count} voters"), bound, || {
         let group = cluster.ctl_json(&["member", "status"]);
         let members = group["members"].as_array().expect("members");
         let voters = members.iter().filter(|member| member["role"] != "learner").count();
@@ -53,7 +53,7 @@ fn voters_can_be_added_and_replaced() {
     let mut options = small(5);
     options.init = &["--voters", "3"];
     let cluster = Cluster::start(&options);
-    wait_for_voters(&cluster, 3);
+    wait_for_voters(&cluster, 3, BOUND);
     assert_refused(&cluster.ctl(&["member", "voters", "4"]), USAGE, "1, 3, 5");
     let learner_id = members(&cluster, "learner")[0]["id"].clone();
     let learner = learner_id.to_string();
@@ -66,14 +66,14 @@ fn voters_can_be_added_and_replaced() {
     let voters = members(&cluster, "voter");
     assert!(voters.iter().any(|it| it["id"] == learner_id), "{voters:?}");
     cluster.ctl(&["member", "voters", "5"]).success();
-    wait_for_voters(&cluster, 5);
+    wait_for_voters(&cluster, 5, BOUND);
     assert_eq!(cluster.ctl_json(&["status"])["problems"], serde_json::json!([]));
 }
 
 #[test]
 fn a_member_whose_metadata_is_not_mounted_yet_does_not_join_again() {
     let mut cluster = Cluster::start(&small(2));
-    wait_for_voters(&cluster, 2);
+    wait_for_voters(&cluster, 2, BOUND);
     let ids = |cluster: &Cluster| -> Vec<Value> {
         let status = cluster.ctl_json(&["member", "status"]);
         status["members"].as_array().unwrap().iter().map(|member| member["id"].clone()).collect()
@@ -100,7 +100,7 @@ fn a_member_whose_metadata_is_not_mounted_yet_does_not_join_again() {
 #[test]
 fn status_works_without_a_majority() {
     let mut cluster = Cluster::start(&small(3));
-    wait_for_voters(&cluster, 3);
+    wait_for_voters(&cluster, 3, BOUND);
     cluster.create_volume("disk", "16MiB");
     // The remaining member has the change.
     wait_until("the last member has it", BOUND, || {
@@ -142,13 +142,13 @@ fn alone(cluster: &Cluster, index: usize, arguments: &[&str]) -> torus_tests::Ou
 #[test]
 fn removed_and_wiped_daemons_do_not_disturb_the_group() {
     let mut cluster = Cluster::start(&small(4));
-    wait_for_voters(&cluster, 3);
+    wait_for_voters(&cluster, 3, BOUND);
     cluster.create_volume("disk", "16MiB");
     // A removed member keeps running and asks for votes.
     let leader = cluster.leader();
     let removed = (0..3).find(|index| *index != leader).expect("another");
     cluster.ctl(&["member", "remove", &cluster.address(removed)]).success();
-    wait_for_voters(&cluster, 3);
+    wait_for_voters(&cluster, 3, BOUND);
 
     // Another one loses its data and returns at its address as a new member.
     let wiped = (1..4).find(|index| ![leader, removed].contains(index)).expect("another");
@@ -170,7 +170,7 @@ fn removed_and_wiped_daemons_do_not_disturb_the_group() {
         let now: Vec<Value> = id_at(&cluster);
         if now.len() == 1 && now != before { Ok(()) } else { Err(format!("{before:?} {now:?}")) }
     });
-    wait_for_voters(&cluster, 3);
+    wait_for_voters(&cluster, 3, BOUND);
     cluster.create_volume("after", "16MiB");
     // A busy machine may cause an election, but a member that campaigns would cause one after the
     // other.
@@ -189,7 +189,7 @@ fn removed_and_wiped_daemons_do_not_disturb_the_group() {
 #[test]
 fn a_daemon_of_another_cluster_at_a_members_address_is_reported() {
     let mut cluster = Cluster::start(&small(3));
-    wait_for_voters(&cluster, 3);
+    wait_for_voters(&cluster, 3, BOUND);
     let address = cluster.address(2);
     cluster.kill9(2);
     wait_for_advice(&cluster, &["is down", &address]);

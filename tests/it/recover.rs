@@ -9,6 +9,7 @@ use torus_tests::{
     Cluster, ClusterOptions, History, Outcome, Process, Random, binary, free_port, run, wait_until,
 };
 
+use crate::members::wait_for_voters;
 use crate::refused::{FAILURE, USAGE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -22,16 +23,7 @@ fn recover(cluster: &Cluster, index: usize, more: &[&str]) -> Outcome {
 }
 
 #[track_caller]
-fn voters(cluster: &Cluster, wanted: usize) {
-    wait_until(&format!("{wanted} members vote"), BOUND, || {
-        let list = cluster.ctl_json(&["member", "list"]);
-        let members = list["members"].as_array().unwrap();
-        let voters = members.iter().filter(|member| member["role"] != "learner").count();
-        if voters == wanted { Ok(()) } else { Err(list.to_string()) }
-    });
-}
-
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
     let arguments = ["-a", from.to_str().unwrap(), to.to_str().unwrap()];
     run(Path::new("/bin/cp"), arguments, BOUND).success();
 }
@@ -39,7 +31,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn one_of_three_members_recovers_the_volumes_and_old_members_are_refused() {
     let mut cluster = Cluster::start(&ClusterOptions { size: "512MiB", ..Default::default() });
-    voters(&cluster, 3);
+    wait_for_voters(&cluster, 3, BOUND);
     cluster.create_volume("disk", "64MiB");
     let mut random = Random::seeded(83);
     let mut history = History::new(4096);
@@ -54,7 +46,7 @@ fn one_of_three_members_recovers_the_volumes_and_old_members_are_refused() {
     // Two members are lost; a copy of one reappears later.
     cluster.kill9_all();
     let old = cluster.folder().join("old");
-    copy(&cluster.data_dir(2), &old);
+    copy_dir(&cluster.data_dir(2), &old);
     for index in [1, 2] {
         fs::remove_dir_all(cluster.data_dir(index)).unwrap();
     }
@@ -83,7 +75,7 @@ fn one_of_three_members_recovers_the_volumes_and_old_members_are_refused() {
     // Daemons that join are new members and new peers.
     cluster.restart(1);
     cluster.restart(2);
-    voters(&cluster, 3);
+    wait_for_voters(&cluster, 3, BOUND);
     cluster.wait_for_peers(3);
     cluster.create_volume("more", "64MiB");
     let members = cluster.ctl_json(&["member", "list"]);
@@ -138,7 +130,7 @@ fn the_only_member_that_is_left_gives_up_the_others() {
     let options =
         ClusterOptions { daemons: 2, replication: 2, size: "512MiB", ..Default::default() };
     let mut cluster = Cluster::start(&options);
-    voters(&cluster, 2);
+    wait_for_voters(&cluster, 2, BOUND);
     cluster.create_volume("disk", "64MiB");
     let mut random = Random::seeded(84);
     let mut history = History::new(4096);

@@ -26,7 +26,7 @@ fn created(watch: &Process) -> Vec<(u64, String)> {
 #[test]
 fn a_watch_shows_every_change_while_members_die() {
     let mut cluster = Cluster::start(&ClusterOptions { size: "64MiB", ..Default::default() });
-    crate::members::wait_for_voters(&cluster, 3);
+    crate::members::wait_for_voters(&cluster, 3, BOUND);
     cluster.create_volume("before", "16MiB");
     let mut watch = cluster.ctl_begin(&["--json", "watch", "volumes", "members"]);
     wait_until("the lists", BOUND, || {

@@ -23,7 +23,7 @@ fn replace_by_stranger(cluster: &mut Cluster, index: usize, security: &[&str]) -
 fn check_programs_stay(is_insecure: bool) {
     let mut cluster = Cluster::start(&ClusterOptions { replication: 3, is_insecure, ..small(3) });
     let security: &[&str] = if is_insecure { &["--insecure"] } else { &[] };
-    wait_for_voters(&cluster, 3);
+    wait_for_voters(&cluster, 3, BOUND);
     cluster.create_volume("db", "16MiB");
     // A program that has called the leader asks at its address first.
     let gone = cluster.leader();
