@@ -14,7 +14,7 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/$(PROFILE)
 # One set of flags everywhere: RocksDB is compiled once for each profile.
 CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
-.PHONY: build help demo lint check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
+.PHONY: build help demo lint unit check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
 	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-history simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick simulate-room fuzz package image
@@ -28,6 +28,7 @@ help:
 	@echo 'make demo           shows the main use case on three daemons'
 	@echo 'make package        builds a Debian package and a tar archive'
 	@echo
+	@echo 'make unit CRATE=volume   after an edit: the unit tests of the crate in that folder'
 	@echo 'make check          before a commit: the linters and the unit tests'
 	@echo 'make test-quick     one or two system tests for each topic'
 	@echo '.ci/run             before a merge, as root: about an hour'
@@ -58,6 +59,12 @@ test: build
 	@tests/setup test
 	tests/scripts/nextest run $(if $(HAS_ROOT),--run-ignored all)
 	@$(if $(HAS_ROOT),tests/scripts/hosts,echo "INCOMPLETE: the tests that are 'ignored, needs root' were not run; run 'make test' as root" >&2)
+
+# Compiles incrementally, without optimisation and with debug assertions. TESTS selects some tests by name.
+unit:
+	@tests/setup build
+	@test -f '$(CRATE)/Cargo.toml' -a -n '$(CRATE)' || { echo "name the folder of a crate, as in 'make unit CRATE=volume'" >&2; exit 2; }
+	@tests/scripts/nextest --dev run --manifest-path $(CRATE)/Cargo.toml --lib --status-level slow $(addprefix --features ,$(FEATURES)) $(TESTS)
 
 check: lint
 	tests/scripts/nextest run --lib --bins

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep};
 use torus_base::{Pace, Pacer};
 use torus_blockstore::{PeerId, VolumeId};
-use torus_metadata::{
+use torus_metadata_core::{
     Classes, Command, FeatureLevel, Feed, GlobalMetadata, Incident, MetadataService, Queries,
     Refusal, Share, Snapshot, SnapshotOwner, View, Volume, VolumeEdit,
 };
@@ -262,7 +262,7 @@ impl Agent {
         feed: &Feed,
     ) -> Result<Vec<(VolumeId, VolumeEdit)>> {
         // A restore must not wait for the end of an upgrade.
-        if self.tables.0.level().await? < torus_metadata::FeatureLevel::COMPRESSION {
+        if self.tables.0.level().await? < torus_metadata_core::FeatureLevel::COMPRESSION {
             for volume in volumes.iter_mut().filter(|it| it.is_compressed) {
                 tracing::warn!(volume = volume.name, "not compressed, as some daemons are too old");
                 volume.is_compressed = false;
@@ -337,7 +337,7 @@ impl Agent {
                 .execute(Command::RetireSnapshot { volume, snapshot: snapshot.id })
                 .await
             {
-                Err(torus_metadata::Error::Refused(why)) => {
+                Err(torus_metadata_core::Error::Refused(why)) => {
                     tracing::debug!(%why, snapshot.name, "a snapshot stays")
                 }
                 deleted => _ = deleted?,

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{RecordEdit, Volume, final_name};
+use torus_metadata_core::{RecordEdit, Volume, final_name};
 
 use crate::tables::insert;
 use crate::{Plan, PlanKind, Row};
@@ -85,7 +85,7 @@ fn default_of(volume: &Volume, defaults: &[(Option<&str>, &Plan)]) -> Option<Pla
 #[cfg(test)]
 mod tests {
     use torus_blockstore::BlockSpec;
-    use torus_metadata::Revision;
+    use torus_metadata_core::Revision;
 
     use super::*;
     use crate::tables::decode;

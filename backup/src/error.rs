@@ -1,6 +1,6 @@
 //! Errors of backups, mirrors and imports.
 
-use torus_metadata::Refusal;
+use torus_metadata_core::Refusal;
 
 pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
@@ -13,7 +13,7 @@ const LINE_MAX: usize = 700;
 #[non_exhaustive]
 pub enum Error {
     #[error(transparent)]
-    Metadata(#[from] torus_metadata::Error),
+    Metadata(#[from] torus_metadata_core::Error),
     #[error(transparent)]
     Open(#[from] torus_volume::OpenError),
     #[error(transparent)]
@@ -156,7 +156,7 @@ impl From<Refusal> for Error {
 impl Error {
     pub(crate) fn refusal(&self) -> Option<&Refusal> {
         match self {
-            Self::Metadata(torus_metadata::Error::Refused(refusal)) => Some(refusal),
+            Self::Metadata(torus_metadata_core::Error::Refused(refusal)) => Some(refusal),
             _ => None,
         }
     }

@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
-use torus_metadata::SessionId;
+use torus_metadata_core::SessionId;
 
 use crate::ids::{ObjectId, random};
 use crate::{Mirror, Point};

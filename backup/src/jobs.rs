@@ -22,7 +22,7 @@ use futures::future::{LocalBoxFuture, join};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use torus_base::{RateLimit, Run, Setback, Worker, Workers, catch_panic};
-use torus_metadata::{Revision, SessionId, Share};
+use torus_metadata_core::{Revision, SessionId, Share};
 use torus_upkeep::{VolumeHost, tend_volumes};
 
 use self::catch_up::CatchUp;

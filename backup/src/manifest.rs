@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, VolumeId};
-use torus_metadata::{Classes, Feed, Limits, ProtectedKey, Volume, VolumeEdit};
+use torus_metadata_core::{Classes, Feed, Limits, ProtectedKey, Volume, VolumeEdit};
 use uuid::Uuid;
 
 use crate::ids::ObjectId;

@@ -16,7 +16,7 @@ mod tests;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
-use torus_metadata::Snapshot;
+use torus_metadata_core::Snapshot;
 use uuid::Uuid;
 
 use crate::ids::ObjectId;

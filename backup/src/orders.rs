@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use futures::future::LocalBoxFuture;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, VolumeId};
-use torus_metadata::Privilege;
+use torus_metadata_core::Privilege;
 
 use self::schedules::Setting;
 use crate::error::Result;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
-use torus_metadata::{Snapshot, Volume};
+use torus_metadata_core::{Snapshot, Volume};
 
 use crate::ids::random_name;
 use crate::schedule::{CopyTime, stamp};

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, TryStreamExt, stream};
 use minicbor::{Decode, Encode};
 use torus_base::RateLimit;
-use torus_metadata::Refusal;
+use torus_metadata_core::Refusal;
 use torus_volume::StoredPage;
 
 use crate::error::Result;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
-use torus_metadata::{
+use torus_metadata_core::{
     Command, MetadataService, Queries, RecordEdit, Revision, Table, Transaction, VolumeEdit,
 };
 

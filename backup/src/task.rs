@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use torus_base::RateLimit;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Feed, RecordEdit, Refusal, Volume, VolumeEdit};
+use torus_metadata_core::{Feed, RecordEdit, Refusal, Volume, VolumeEdit};
 use torus_upkeep::VolumeHost;
 use torus_volume::{Services, StoredReader};
 

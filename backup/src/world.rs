@@ -33,7 +33,7 @@ pub(crate) fn simulated() -> Option<Rc<dyn World>> {
 }
 
 pub(crate) fn now_ms() -> u64 {
-    simulated().map_or_else(torus_metadata::now_ms, |world| world.now_ms())
+    simulated().map_or_else(torus_metadata_core::now_ms, |world| world.now_ms())
 }
 
 pub(crate) fn random_uuid() -> Uuid {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use torus_metadata::Limits;
+use torus_metadata_core::Limits;
 
 /// What a bucket holds without a burst. It makes up for late timers and short pauses of the cluster.
 const SLACK: Duration = Duration::from_millis(200);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join3;
 use torus_blockstore::VolumeId;
-use torus_metadata::Operation;
+use torus_metadata_core::Operation;
 use torus_volume::{Change, Content, Error, PAGE, Volume, changes};
 
 use crate::gate::Gate;

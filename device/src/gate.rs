@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use torus_blockstore::VolumeId;
-use torus_metadata::{Limits, Meter, Operation, View};
+use torus_metadata_core::{Limits, Meter, Operation, View};
 use torus_volume::Volume;
 
 use crate::allowance::Allowance;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use torus_blockstore::VolumeId;
-use torus_metadata::{Command, Error, Followed, View, Volume};
+use torus_metadata_core::{Command, Error, Followed, View, Volume};
 use torus_volume::SnapshotHook;
 
 /// A client keeps the lock for this time, so that its requests are served although others wait.

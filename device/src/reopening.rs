@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use torus_base::chain;
 use torus_blockstore::Epoch;
-use torus_client::name::{SnapshotName, Source};
-use torus_metadata::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries};
+use torus_metadata_core::name::{SnapshotName, Source};
+use torus_metadata_core::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries};
 use torus_volume::{
     Error, OpenError, Options, Services, Volume, open, open_again, open_snapshot, share,
 };

@@ -1,7 +1,7 @@
 //! Lets the user of a device go on in the next process, if it could have gone on in this one.
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{Queries, Volume};
+use torus_metadata_core::{Queries, Volume};
 use torus_volume::OpenError;
 
 use crate::{Device, Devices, Position, Tenure};

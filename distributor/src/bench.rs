@@ -7,7 +7,7 @@ use bytes::Bytes;
 use criterion::{Criterion, Throughput};
 
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, PeerId, VolumeId};
-use torus_metadata::{Ring, RingKind, RingMember, RingVersion};
+use torus_metadata_core::{Ring, RingKind, RingMember, RingVersion};
 use uuid::Uuid;
 
 use crate::Placer;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use torus_blockstore::ScrubPosition;
-use torus_metadata::Latency;
+use torus_metadata_core::Latency;
 
 /// The work of the store.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,7 +1,7 @@
 //! Errors of requests to peers, and of the protocol.
 
 use torus_blockstore::Epoch;
-use torus_metadata::RingVersion;
+use torus_metadata_core::RingVersion;
 
 /// The error that a peer returned for a request. The request had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{Layout, PeerId, VolumeId};
-use torus_metadata::{BlockForm, Ring, RingMember, Volume};
+use torus_metadata_core::{BlockForm, Ring, RingMember, Volume};
 
 use crate::Usage;
 
@@ -112,7 +112,7 @@ fn stored(volume: &Volume) -> u64 {
 #[cfg(test)]
 mod tests {
     use torus_blockstore::{BlockSpec, Epoch, Geometry};
-    use torus_metadata::{Home, Lock, RingKind, RingVersion, SessionId, WriterSite};
+    use torus_metadata_core::{Home, Lock, RingKind, RingVersion, SessionId, WriterSite};
 
     use super::*;
     use crate::Placer;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join};
 use tokio::time::timeout;
 use torus_base::{Backoff, until_ok};
-use torus_metadata::{FeatureLevel, MetadataService, Queries};
+use torus_metadata_core::{FeatureLevel, MetadataService, Queries};
 
 use crate::{Attempt, Keeper, Refusal};
 

@@ -50,7 +50,7 @@ use torus_blockstore::{
     Admission, Append, BlockKind, BlockRef, BlockState, BlockStore, ByteRange, Epoch, Error,
     FenceTable, Seal, VolumeId,
 };
-use torus_metadata::{Revision, RingVersion};
+use torus_metadata_core::{Revision, RingVersion};
 
 use crate::condition::{Standing, Usability};
 use crate::counters::StoreCounters;

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep_until};
 use torus_base::{Run, Setback, Worker, chain};
 use torus_blockstore::PeerId;
-use torus_metadata::{FeatureLevel, Peer, Presence, Queries, Report, View, host_of};
+use torus_metadata_core::{FeatureLevel, Peer, Presence, Queries, Report, View, host_of};
 
 use self::echo::Echo;
 use self::history::History;

@@ -26,7 +26,7 @@ use torus_blockstore::{
     Append, BlockPool, BlockRef, BlockState, ByteRange, Complaint, Epoch, PeerId, Placement,
     PoolError, PoolFuture, Protection, ReplicationError, Seal, Space, VolumeId,
 };
-use torus_metadata::{PeerMap, RingVersion, View};
+use torus_metadata_core::{PeerMap, RingVersion, View};
 
 use self::replicate::{Answer, Change};
 use crate::hedge::{Budget, Miss};

@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, Layout, PeerId, VolumeId};
-use torus_metadata::{
+use torus_metadata_core::{
     BlockForm, Candidates, Coding, Domains, Ring, RingKind, RingMember, RingVersion,
 };
 

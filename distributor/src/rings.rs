@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use torus_blockstore::{Layout, PoolError, VolumeId};
-use torus_metadata::{Queries, RingVersion, View, Volume};
+use torus_metadata_core::{Queries, RingVersion, View, Volume};
 
 use crate::Placer;
 

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use torus_base::OnPanic;
 use torus_blockstore::{Append, BlockStore, FenceTable, LARGE_TRANSFER, PeerId};
 use torus_dial::Halves;
-use torus_metadata::{ConnectedUser, Stopwatch, View};
+use torus_metadata_core::{ConnectedUser, Stopwatch, View};
 use uuid::Uuid;
 
 use crate::counters::Traffic;

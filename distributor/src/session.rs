@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::PeerId;
-use torus_metadata::{
+use torus_metadata_core::{
     Applied, Command, Error as MetadataError, MetadataService, Outcome, Refusal, Report, SessionId,
 };
 

@@ -22,7 +22,7 @@
 //! has no space for.
 
 use torus_blockstore::{Geometry, PeerId, Space};
-use torus_metadata::Domains;
+use torus_metadata_core::Domains;
 
 use crate::Status;
 
@@ -150,7 +150,7 @@ pub(crate) fn peers_with_room(
 mod tests {
     use super::*;
     use expect_test::{Expect, expect};
-    use torus_metadata::{Ring, RingKind, RingMember, RingVersion};
+    use torus_metadata_core::{Ring, RingKind, RingMember, RingVersion};
 
     const MIB: u32 = 1 << 20;
 

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use torus_base::until_ok;
 use torus_blockstore::Epoch;
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Error, FeatureLevel, MetadataService, Outcome, Queries, Refusal as MetadataRefusal,
     SessionId,
 };

@@ -15,9 +15,10 @@ use torus_blockstore::{
     BlockIndex, BlockKind, BlockRef, BlockSpec, BlockState, BlockStore, Error, FenceTable,
     Geometry, INodeIndex, Mfile, MfileOptions, PeerId, PeerIdentity, Seal, SimDisk, Temp, VolumeId,
 };
-use torus_metadata::{
+use torus_metadata::TempService;
+use torus_metadata_core::{
     Answer, Command, GlobalMetadata, MetadataService, Outcome, Peer, Query, Ring, RingKind,
-    RingMember, RingVersion, Scope, TempService, View,
+    RingMember, RingVersion, Scope, View,
 };
 use uuid::Uuid;
 

@@ -1,7 +1,7 @@
 //! Sums up what was found about the blocks and the log of a volume. Pure.
 
 use torus_blockstore::PeerId;
-use torus_metadata::{Candidates, Census, Findings, Gap, Margin, Volume};
+use torus_metadata_core::{Candidates, Census, Findings, Gap, Margin, Volume};
 use torus_volume::BlockBits;
 
 use crate::roll::Roll;

@@ -9,7 +9,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{Complaint, PeerId, VolumeId};
-use torus_metadata::{Passage, Path, Peer, Symptoms};
+use torus_metadata_core::{Passage, Path, Peer, Symptoms};
 
 /// A disk is slow if it takes this many times as long as others of its class, and at least this long.
 const SLOW_FACTOR: u64 = 5;

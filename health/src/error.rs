@@ -7,7 +7,7 @@ use torus_volume::LoadError;
 #[non_exhaustive]
 pub enum Error {
     #[error(transparent)]
-    Metadata(#[from] torus_metadata::Error),
+    Metadata(#[from] torus_metadata_core::Error),
     #[error(transparent)]
     Pool(#[from] PoolError),
     #[error("cannot read a block table, although the peers have its blocks")]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, VolumeId};
 use torus_distributor::{Distributor, Peers, Placer};
-use torus_metadata::{
+use torus_metadata_core::{
     Feed, Findings, Gap, Loss, LostLog, MetadataService, Queries, Query, Refusal, View, Volume,
 };
 use torus_volume::{BlockBits, Groups, LogNeeds, Losses, Needs, Options, Services, log_needs};
@@ -103,7 +103,7 @@ impl Examiner {
             let ring = meta
                 .ring(None)
                 .await?
-                .ok_or(torus_metadata::Error::from(Refusal::NotInitialised))?;
+                .ok_or(torus_metadata_core::Error::from(Refusal::NotInitialised))?;
             let (path, placer, leaving) = (Arc::clone(&self.path), Placer::new(&ring), [].into());
             Ok(Roll {
                 path,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::{Layout, PeerId, Spread};
-use torus_metadata::{Domains, Ring, Volume};
+use torus_metadata_core::{Domains, Ring, Volume};
 
 use crate::situation::Situation;
 

@@ -3,7 +3,7 @@
 
 use torus_blockstore::{BlockRef, PeerId};
 use torus_distributor::Part;
-use torus_metadata::{FeatureLevel, Gap, Volume};
+use torus_metadata_core::{FeatureLevel, Gap, Volume};
 use torus_volume::{LogNeeds, Services, awaited_for_end};
 
 use crate::count::Count;

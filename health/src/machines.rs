@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{ErasureCode, PeerId, Piece};
-use torus_metadata::{Margin, Peer, machines, spare_domains};
+use torus_metadata_core::{Margin, Peer, machines, spare_domains};
 
 /// A copy or a piece, and who has it.
 pub(crate) type Held = (PeerId, Option<Piece>);

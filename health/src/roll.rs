@@ -11,7 +11,7 @@ use torus_blockstore::{BlockRef, BlockState, PeerId, VolumeId};
 use torus_distributor::{
     Part, PeerError, Peers, Placer, Refusal, Request, Response, StateQuery, Status,
 };
-use torus_metadata::Revision;
+use torus_metadata_core::Revision;
 use torus_volume::BlockBits;
 
 use crate::error::Error;

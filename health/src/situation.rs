@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{Layout, PeerId, Spread, VolumeId};
-use torus_metadata::{Coding, Domains, Known, Peer, Presence, Refusal, Ring, Volume};
+use torus_metadata_core::{Coding, Domains, Known, Peer, Presence, Refusal, Ring, Volume};
 
 use crate::machines::Machines;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use torus_blockstore::{BlockRef, ErasureCode, PeerId};
 use torus_distributor::Part;
-use torus_metadata::{Gap, Margin, Volume};
+use torus_metadata_core::{Gap, Margin, Volume};
 use torus_volume::BlockBits;
 
 use crate::error::Error;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::PeerId;
-use torus_metadata::{Gap, Margin};
+use torus_metadata_core::{Gap, Margin};
 use torus_volume::BlockBits;
 
 #[derive(Clone, Debug, Default)]

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use torus_blockstore::{DiskClass, PeerId, Spread};
-use torus_metadata::{Census, Feed, Gap, Margin, Presence, Volume, VolumeState};
+use torus_metadata_core::{Census, Feed, Gap, Margin, Presence, Volume, VolumeState};
 
 use crate::exposure::is_exposed;
 use crate::situation::{Capacities, Capacity, Shortage, Situation};

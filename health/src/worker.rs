@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use torus_base::{Backoff, Run, Setback, Worker, Workers, chain};
 use torus_blockstore::{PeerId, VolumeId};
 use torus_distributor::Keeper;
-use torus_metadata::{Census, Command, Findings, Gap, Known, Margin, Queries, Volume};
+use torus_metadata_core::{Census, Command, Findings, Gap, Known, Margin, Queries, Volume};
 use torus_volume::Services;
 
 use self::agenda::{Agenda, Found, Round};

@@ -57,13 +57,13 @@ use uuid::Uuid;
 
 use self::core::Core;
 use self::damage::Damage;
+use crate::Users;
 use crate::client::Client;
 use crate::machine::image::Image;
 use crate::model::{FeatureLevel, Incident, NodeId};
 use crate::rpc::Backend;
 use crate::rpc::admin::AdminServer;
 use crate::server;
-use crate::server::access::Users;
 use crate::service::MetadataService;
 
 /// How long a node may take after its start until its status contains the stored membership.

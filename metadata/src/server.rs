@@ -4,7 +4,7 @@ pub(crate) mod access;
 pub(crate) mod activity;
 pub(crate) mod deadlines;
 mod relay;
-pub(crate) mod replica;
+pub(crate) mod watches;
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 use torus_dial::Dial;
+use torus_metadata_core::access::{Privilege, with_stored_rights};
 use uuid::Uuid;
 
-use self::access::Privilege;
 use self::relay::Relay;
-use self::replica::Replica;
 use crate::model::{Command, Refusal};
+use crate::replica::Replica;
 use crate::rpc::{
     Backend, Call, CallReply, CallRequest, Failure, MESSAGE_MAX, Metadata, MetadataServer, Reply,
     WatchReply, WatchRequest, caller,
@@ -72,13 +72,13 @@ impl Metadata for Server {
         let CallRequest { mut call, relay } = request.into_inner();
         if let Some(caller) = &caller {
             let state = &self.replica.read().state;
-            access::authorize(state, &access::with_stored_rights(state, caller), &mut call)?;
+            access::authorize(state, &with_stored_rights(state, caller), &mut call)?;
         }
         let mut reply = self.answer(call, relay).await;
         if let Ok(reply) = &mut reply.result
             && let Some(caller) = &caller
         {
-            let caller = access::with_stored_rights(&self.replica.read().state, caller);
+            let caller = with_stored_rights(&self.replica.read().state, caller);
             access::hide_from_reply(&caller, reply);
         }
         Ok(Response::new(reply))
@@ -99,7 +99,7 @@ impl Metadata for Server {
                 // Again for each item, as credentials may be revoked. There is one every two seconds.
                 access::check(&replica.read().state, Some(caller), Privilege::Any)?;
                 if let Ok(item) = &mut item {
-                    let caller = access::with_stored_rights(&replica.read().state, caller);
+                    let caller = with_stored_rights(&replica.read().state, caller);
                     access::hide_from_watch(&caller, item);
                 }
             }
@@ -115,7 +115,7 @@ impl Metadata for Server {
 
 impl Server {
     fn cluster(&self) -> Option<Uuid> {
-        self.replica.read().state.global.as_ref().map(|global| global.cluster)
+        self.replica.read().state.global().map(|global| global.cluster)
     }
 
     async fn answer(&self, call: Call, relay: bool) -> CallReply {

@@ -4,6 +4,8 @@
 //! with tokio's paused clock it is deterministic.
 
 mod admin;
+#[cfg(test)]
+mod view_tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,18 +20,18 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_base::{Workers, retry};
 use torus_dial::Dial;
 
-use crate::clock::now_ms;
+use crate::Users;
 use crate::machine::{Machine, Proposal};
 use crate::model::{
     Answer, Applied, Command, FeatureLevel, Query, Refusal, Report, Response, Revision, SessionId,
 };
+use crate::now_ms;
+use crate::replica::Replica;
 use crate::rpc::admin::AdminServer;
 use crate::rpc::{Backend, Call, Failure, Reply, WatchItems};
 use crate::server;
-use crate::server::access::Users;
 use crate::server::activity::ActivityTracker;
 use crate::server::deadlines::Deadlines;
-use crate::server::replica::Replica;
 use crate::service::error::Error;
 use crate::service::{Filter, MetadataService, Watch};
 use crate::state::{LeaderTimers, State};
@@ -131,8 +133,9 @@ impl TempService {
 
     /// Continues from a backup as a new group would at `now_ms`. All watches fail.
     pub fn restore(&self, state: State, now_ms: u64) {
-        let restored = Machine { state, ..Machine::default() }.into_next_generation(now_ms);
-        self.core.replica.update(|machine| *machine = restored);
+        let mut restored = Machine::default();
+        restored.state = state;
+        self.core.replica.update(|machine| *machine = restored.into_next_generation(now_ms));
     }
 
     /// Knows which users may still use the cluster.
@@ -213,8 +216,8 @@ impl MetadataService for TempService {
 
 impl Core {
     fn new() -> Self {
-        let replica = Arc::new(Replica::new());
-        replica.update(|machine| machine.state.level = FeatureLevel::OWN);
+        let replica = Arc::new(Replica::default());
+        replica.update(|machine| machine.state.raise_level(FeatureLevel::OWN));
         Self {
             replica,
             index: AtomicU64::new(0),
@@ -247,7 +250,7 @@ impl Core {
     /// The deadlines of the sessions that are open `now`.
     fn deadlines(&self, now: Instant) -> MutexGuard<'_, Deadlines> {
         let mut deadlines = self.deadlines.lock();
-        deadlines.update(&self.replica.read().state.sessions, now, Duration::ZERO);
+        deadlines.update(self.replica.read().state.sessions_by_id(), now, Duration::ZERO);
         deadlines
     }
 
@@ -285,7 +288,7 @@ impl Backend for Core {
     fn watch(&self, from: Option<Revision>, filter: Filter) -> WatchItems {
         let reachability = Arc::clone(&self.reachability);
         let interrupted = async move { reachability.wait_until_unreachable().await };
-        self.replica.watch(from, filter, interrupted)
+        crate::server::watches::watch(&self.replica, from, filter, interrupted)
     }
 }
 

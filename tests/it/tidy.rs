@@ -22,10 +22,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("base2histogram", &[]),
     ("torus-raft", &["torus-dial"]),
     ("torus-nbd", &[]),
-    ("torus-metadata", &["torus-raft", "torus-dial", "torus-blockstore"]),
-    ("torus-distributor", &["torus-blockstore", "torus-dial", "torus-metadata"]),
-    ("torus-volume", &["torus-blockstore", "torus-metadata"]),
-    ("torus-backup", &["torus-blockstore", "torus-metadata", "torus-upkeep", "torus-volume"]),
+    ("torus-metadata-core", &["torus-dial", "torus-blockstore"]),
+    ("torus-metadata", &["torus-metadata-core", "torus-raft", "torus-dial", "torus-blockstore"]),
+    ("torus-distributor", &["torus-blockstore", "torus-dial", "torus-metadata-core"]),
+    ("torus-volume", &["torus-blockstore", "torus-metadata-core"]),
+    ("torus-backup", &["torus-blockstore", "torus-metadata-core", "torus-upkeep", "torus-volume"]),
     ("torus-host", &[]),
     (
         "torus-client",
@@ -40,10 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "torus-volume",
         ],
     ),
-    (
-        "torus-device",
-        &["torus-blockstore", "torus-client", "torus-host", "torus-metadata", "torus-volume"],
-    ),
+    ("torus-device", &["torus-blockstore", "torus-host", "torus-metadata-core", "torus-volume"]),
     (
         "torus-frontend",
         &[
@@ -58,8 +56,14 @@ const ARROWS: &[(&str, &[&str])] = &[
             "torus-volume",
         ],
     ),
-    ("torus-health", &["torus-blockstore", "torus-distributor", "torus-metadata", "torus-volume"]),
-    ("torus-upkeep", &["torus-blockstore", "torus-distributor", "torus-metadata", "torus-volume"]),
+    (
+        "torus-health",
+        &["torus-blockstore", "torus-distributor", "torus-metadata-core", "torus-volume"],
+    ),
+    (
+        "torus-upkeep",
+        &["torus-blockstore", "torus-distributor", "torus-metadata-core", "torus-volume"],
+    ),
     ("torus-api", &["torus-backup", "torus-client", "torus-dial", "torus-metadata"]),
     (
         "torus-daemon",
@@ -212,7 +216,9 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     packages
         .map(|package| {
             let dependencies = package["dependencies"].as_array().expect("dependencies");
-            (name(package), dependencies.iter().map(name).collect())
+            // Any unit test may use the metadata service in memory.
+            let counts = |it: &&Value| it["kind"] != "dev" || it["name"] != "torus-metadata";
+            (name(package), dependencies.iter().filter(counts).map(name).collect())
         })
         .collect()
 }

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use torus_base::{Run, Setback, Worker};
 use torus_blockstore::{DiskClass, PeerId, VolumeId};
 use torus_distributor::Keeper;
-use torus_metadata::{Command, FeatureLevel, Known, Queries, View, Volume};
+use torus_metadata_core::{Command, FeatureLevel, Known, Queries, View, Volume};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A new mark makes all peers count their blocks. So a large store waits this long for each block before the next one.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use torus_base::{Run, Setback, Worker};
 use torus_blockstore::VolumeId;
 use torus_distributor::{Keeper, Usage};
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Error, Known, Refusal, Shortening, SnapshotId, SpanLog, View, Volume,
 };
 

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use torus_base::{Run, Setback, Worker};
 use torus_blockstore::{PeerId, VolumeId};
 use torus_distributor::{HomePlanner, Peers, Request, Response, Status, Usage};
-use torus_metadata::{Answer, Command, Query, Ring, View, Volume};
+use torus_metadata_core::{Answer, Command, Query, Ring, View, Volume};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 /// A short migration, or a restart on another host, moves no data. It is also the time between two moves.

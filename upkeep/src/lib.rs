@@ -18,7 +18,7 @@ use futures::future::{BoxFuture, LocalBoxFuture, join, join_all, join3};
 use torus_base::Workers;
 use torus_blockstore::PeerId;
 use torus_distributor::{Keeper, Peers, StoreWork};
-use torus_metadata::View;
+use torus_metadata_core::View;
 
 use self::cooling::Cooler;
 use self::histories::Shortener;

@@ -7,7 +7,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use torus_base::{Run, Setback, Worker};
 use torus_distributor::{Keeper, StoreWork};
-use torus_metadata::{FeatureLevel, MetadataService, Queries};
+use torus_metadata_core::{FeatureLevel, MetadataService, Queries};
 
 /// Before this level, a daemon can still go back to a version that does not know shared slots.
 const LEVEL: FeatureLevel = FeatureLevel(7);

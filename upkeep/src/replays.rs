@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_base::{Backoff, Run, Setback, Worker};
-use torus_metadata::{Command, Incident, Known, Volume};
+use torus_metadata_core::{Command, Incident, Known, Volume};
 use torus_volume::{REPLAY_WORKER, Services, replay};
 
 use crate::volumes::{VolumeHost, subject};

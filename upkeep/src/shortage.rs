@@ -5,7 +5,7 @@ use std::iter::successors;
 
 use torus_blockstore::{BlockIndex, BlockRef, BlockStore, INodeIndex, VolumeId};
 use torus_distributor::{Usage, reserve_blocks};
-use torus_metadata::{Parent, SnapshotId, Volume, VolumeList};
+use torus_metadata_core::{Parent, SnapshotId, Volume, VolumeList};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shortage {
@@ -65,7 +65,7 @@ pub(crate) fn next_to_purge<'a>(
 #[cfg(test)]
 mod tests {
     use torus_blockstore::BlockSpec;
-    use torus_metadata::{Revision, Trashed};
+    use torus_metadata_core::{Revision, Trashed};
 
     use super::*;
 

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use torus_base::{Run, Setback, Worker};
 use torus_blockstore::VolumeId;
 use torus_distributor::Keeper;
-use torus_metadata::{AuditEntry, Command, Error, Refusal, SnapshotId, View, Volume};
+use torus_metadata_core::{AuditEntry, Command, Error, Refusal, SnapshotId, View, Volume};
 
 use crate::histories::{log_steps, stored_histories};
 use crate::shortage::{Shortage, kept_for_trash, next_to_purge, stored_volumes};

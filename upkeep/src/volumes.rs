@@ -10,7 +10,7 @@ use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker, chain};
 use torus_blockstore::VolumeId;
-use torus_metadata::{
+use torus_metadata_core::{
     Command, ContentVersion, FeatureLevel, Feed, Known, Queries, Refusal, Share, View, Volume,
     VolumeFormat,
 };

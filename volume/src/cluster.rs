@@ -17,7 +17,7 @@ use torus_blockstore::{
     BlockIndex, BlockPool, BlockRef, Epoch, INodeIndex, INodeRef, Layout, PeerId, Placement,
     PoolError, Protection, ReplicationError, Seal, Spread,
 };
-use torus_metadata::{
+use torus_metadata_core::{
     Applied, Command, Error as MetadataError, FeatureLevel, Followed, Head, MetadataService,
     Outcome, Queries, Refusal, Snapshot, View, Volume,
 };

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use torus_blockstore::{Epoch, INodeIndex};
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Followed, Forwarding, Outcome, Refusal, SnapshotId, Volume, VolumeFormat,
 };
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use torus_blockstore::{BlockRef, Epoch, PeerId, PoolError};
-use torus_metadata::Refusal;
+use torus_metadata_core::Refusal;
 
 use crate::checkpoint::LoadError;
 
@@ -129,7 +129,7 @@ pub enum OpenError {
     #[error("cannot keep acknowledged writes in {}", .directory.display())]
     Journal { directory: PathBuf, source: io::Error },
     #[error(transparent)]
-    Metadata(#[from] torus_metadata::Error),
+    Metadata(#[from] torus_metadata_core::Error),
     #[error("cannot load the volume's map")]
     Load(#[from] LoadError),
     /// The volume failed before its recovery was complete.

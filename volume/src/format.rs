@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use torus_metadata::{Command, FeatureLevel, Queries, Volume, VolumeFormat};
+use torus_metadata_core::{Command, FeatureLevel, Queries, Volume, VolumeFormat};
 
 use crate::cluster::Cluster;
 use crate::map::{Budget, Map};

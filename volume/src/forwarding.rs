@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use torus_blockstore::{INodeIndex, VolumeId};
-use torus_metadata::{Forwarding, Known, Snapshot, SnapshotId, Volume};
+use torus_metadata_core::{Forwarding, Known, Snapshot, SnapshotId, Volume};
 
 pub(crate) use self::manifest::{Manifest, manifest_block};
 pub(crate) use self::names::{marked, target, unmarked};

@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use torus_blockstore::{BlockIndex, INodeIndex, Space};
-use torus_metadata::Mark;
+use torus_metadata_core::Mark;
 
 use crate::moment::Moment;
 use crate::record::PAGE;
@@ -179,7 +179,7 @@ fn score(entry: &Entry, block_size: u32, age: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use torus_blockstore::{BlockSpec, Seal, VolumeId};
-    use torus_metadata::{LogPosition, SnapshotId};
+    use torus_metadata_core::{LogPosition, SnapshotId};
 
     use super::*;
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Step, WriterRequestId};
+use torus_metadata_core::{Step, WriterRequestId};
 
 use crate::Error;
 

@@ -16,7 +16,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use torus_blockstore::{DirLock, Disk, Epoch, VolumeId};
-use torus_metadata::WriterId;
+use torus_metadata_core::WriterId;
 
 use self::ring::{ENTRY, Entry, FILE, Owner, Ring};
 use crate::overlay::Overlay;

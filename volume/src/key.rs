@@ -19,7 +19,7 @@ use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::rand;
 use bytes::{Bytes, BytesMut};
 use torus_blockstore::BlockRef;
-use torus_metadata::ProtectedKey;
+use torus_metadata_core::ProtectedKey;
 
 use crate::overlay::Batch;
 use crate::record::{ExtentKind, Header, PAGE, Place, StoredPage, Tag, origin_in};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
 use torus_blockstore::{BlockKind, BlockRef, VolumeId};
-use torus_metadata::{Head, Loss, LostPart, Snapshot, SnapshotId, Volume};
+use torus_metadata_core::{Head, Loss, LostPart, Snapshot, SnapshotId, Volume};
 
 use crate::block_bits::BlockBits;
 use crate::checkpoint::LoadError;

@@ -1,7 +1,7 @@
 //! The order of blocks and snapshots in time. Pure.
 
 use torus_blockstore::{BlockKind, BlockRef, INodeIndex, VolumeId};
-use torus_metadata::{Head, LogPosition, Snapshot, SnapshotId, Volume};
+use torus_metadata_core::{Head, LogPosition, Snapshot, SnapshotId, Volume};
 
 use crate::forwarding::names::{keeper_of, unmarked};
 use crate::planted::{InjectedBug, is_planted};

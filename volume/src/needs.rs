@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use torus_blockstore::{BlockKind, BlockRef, PoolError, VolumeId};
-use torus_metadata::{Forwarding, Volume};
+use torus_metadata_core::{Forwarding, Volume};
 
 use crate::Services;
 use crate::block_bits::BlockBits;

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use torus_blockstore::{BlockIndex, INodeIndex};
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Error as MetadataError, Followed, Head, LogPosition, Queries, Refusal, Snapshot,
     Volume as Metadata, VolumeFormat,
 };

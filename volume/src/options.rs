@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use torus_blockstore::Epoch;
-use torus_metadata::{Meter, ProtectedKey, Volume, WriterRequest};
+use torus_metadata_core::{Meter, ProtectedKey, Volume, WriterRequest};
 
 use crate::{HolderId, JournalDirectory, PageCache, VolumeKey};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::Epoch;
-use torus_metadata::{Head, Snapshot, Volume};
+use torus_metadata_core::{Head, Snapshot, Volume};
 
 use crate::block_bits::BlockBits;
 use crate::checkpoint::LoadError;

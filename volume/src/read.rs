@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use torus_blockstore::{ByteRange, PeerId, PoolError};
-use torus_metadata::VolumeFormat;
+use torus_metadata_core::VolumeFormat;
 
 use self::filling::{is_to_come, wait_for_page};
 pub(crate) use self::remains::Remains;

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, BlockState, Epoch, INodeIndex, Placement};
-use torus_metadata::{Volume, Window};
+use torus_metadata_core::{Volume, Window};
 
 use crate::record::{Header, decode_header};
 

@@ -1,7 +1,7 @@
 //! What can be asked of an open volume or snapshot.
 
 use tokio::sync::oneshot;
-use torus_metadata::{SnapshotId, WriterRequestId};
+use torus_metadata_core::{SnapshotId, WriterRequestId};
 
 use crate::Error;
 use crate::checkpoint::LeafPlace;

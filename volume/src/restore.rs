@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Error as MetadataError, Outcome, Past, Queries, Refusal, SessionId, SnapshotId,
     Volume as Metadata, WriterRequestId,
 };

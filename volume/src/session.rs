@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use torus_base::until_ok;
 use torus_blockstore::{Epoch, VolumeId};
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Error as MetadataError, FeatureLevel, MetadataService, Outcome, Queries, Refusal,
     SessionId, SnapshotId,
 };

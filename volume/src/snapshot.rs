@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
-use torus_metadata::{Command, SessionId, Snapshot, Volume as Metadata};
+use torus_metadata_core::{Command, SessionId, Snapshot, Volume as Metadata};
 
 use crate::checkpoint::LeafPlace;
 use crate::cluster::{Cluster, Services};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use torus_blockstore::{Epoch, VolumeId};
-use torus_metadata::{Command, FeatureLevel, MetadataService, Meter, Queries};
+use torus_metadata_core::{Command, FeatureLevel, MetadataService, Meter, Queries};
 
 /// Longer than any failover.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -12,7 +12,7 @@ mod keepers;
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{BlockIndex, BlockRef, BlockState, INodeIndex, INodeRef, PeerId, PoolError};
-use torus_metadata::{Forwarding, Head, Volume};
+use torus_metadata_core::{Forwarding, Head, Volume};
 
 pub(crate) use self::keepers::Scope;
 use crate::block_bits::BlockBits;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use torus_blockstore::{BlockRef, Epoch};
-use torus_metadata::{Head, Queries, Snapshot, SnapshotId, Volume, Window};
+use torus_metadata_core::{Head, Queries, Snapshot, SnapshotId, Volume, Window};
 
 use crate::block_bits::BlockBits;
 use crate::checkpoint::{INodeStore, LoadError};

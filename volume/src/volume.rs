@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 use torus_blockstore::{Epoch, VolumeId};
-use torus_metadata::{SnapshotId, Volume as Metadata};
+use torus_metadata_core::{SnapshotId, Volume as Metadata};
 
 use crate::Error;
 use crate::checkpoint::LeafPlace;

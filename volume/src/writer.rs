@@ -67,7 +67,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use torus_blockstore::INodeIndex;
-use torus_metadata::{Command, Followed, Head, LogPosition, Volume as Metadata};
+use torus_metadata_core::{Command, Followed, Head, LogPosition, Volume as Metadata};
 
 use self::event::Event;
 use crate::cluster::Cluster;

@@ -2,7 +2,7 @@
 //! the manifests and deletes what has expired. The snapshots stay as the base of the next backup.
 
 use torus_blockstore::Size;
-use torus_metadata::{SnapshotOwner, Volume};
+use torus_metadata_core::{SnapshotOwner, Volume};
 use torus_upkeep::VolumeHost;
 use torus_volume::PAGE;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use torus_base::{Backoff, Run, Setback, Worker};
 use torus_blockstore::PeerId;
-use torus_metadata::{Known, Peer, Presence, Volume};
+use torus_metadata_core::{Known, Peer, Presence, Volume};
 use torus_upkeep::{VolumeHost, subject};
 use torus_volume::{Options, log_needs, open};
 

@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 use tokio::time::sleep;
 use torus_base::RateLimit;
 use torus_blockstore::{BlockRef, Epoch};
-use torus_metadata::{Feed, SnapshotOwner, Volume, VolumeEdit};
+use torus_metadata_core::{Feed, SnapshotOwner, Volume, VolumeEdit};
 use torus_volume::{BlockLayout, Builder, PAGE, StoredReader};
 
 use self::live::LiveBlocks;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use torus_metadata::Revision;
+use torus_metadata_core::Revision;
 
 use crate::Row;
 

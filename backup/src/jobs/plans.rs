@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use torus_metadata::{RecordEdit, Snapshot, SnapshotOwner, Volume};
+use torus_metadata_core::{RecordEdit, Snapshot, SnapshotOwner, Volume};
 
 use crate::error::Result;
 use crate::schedule::stamp;

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use torus_base::{Panic, Run, Setback, Worker, catch_panic};
 use torus_blockstore::PeerId;
-use torus_metadata::{Presence, Revision};
+use torus_metadata_core::{Presence, Revision};
 
 use super::looks::{IDLE_TICK, Known, REST};
 use crate::ids::random;

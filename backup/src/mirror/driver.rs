@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 use torus_blockstore::{Epoch, VolumeId};
-use torus_metadata::{Command, Refusal, Snapshot, SnapshotOwner, VolumeEdit};
+use torus_metadata_core::{Command, Refusal, Snapshot, SnapshotOwner, VolumeEdit};
 use torus_volume::{Builder, PAGE};
 
 use super::{Mirror, Outgoing, Role, Step};

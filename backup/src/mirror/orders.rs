@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Feed, Refusal, Volume, VolumeEdit};
+use torus_metadata_core::{Feed, Refusal, Volume, VolumeEdit};
 use uuid::Uuid;
 
 use super::driver::note_name;

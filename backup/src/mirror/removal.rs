@@ -1,7 +1,7 @@
 //! Removes one side of a mirror.
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{Command, Queries, Volume, VolumeEdit};
+use torus_metadata_core::{Command, Queries, Volume, VolumeEdit};
 
 use super::driver::note_name;
 use super::{Mirror, Role};

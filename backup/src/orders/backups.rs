@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use torus_metadata::Queries;
+use torus_metadata_core::Queries;
 
 use super::{Answer, Choice};
 use crate::catalog::{ByFolder, by_folder, not_freed};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use torus_blockstore::VolumeId;
-use torus_metadata::{Feed, VolumeEdit};
+use torus_metadata_core::{Feed, VolumeEdit};
 
 use crate::catalog::not_freed;
 use crate::error::Result;

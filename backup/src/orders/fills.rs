@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{Feed, RecordEdit};
+use torus_metadata_core::{Feed, RecordEdit};
 
 use super::backups::Listed;
 use super::{Answer, Choice, GROUP_MAX};

@@ -1,7 +1,7 @@
 //! The order that begins a live import, or gives one a new address.
 
 use torus_blockstore::BlockSpec;
-use torus_metadata::{Feed, Queries};
+use torus_metadata_core::{Feed, Queries};
 
 use super::fills::job_key;
 use crate::error::Result;

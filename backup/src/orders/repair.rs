@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use futures::{FutureExt, TryFutureExt};
 use torus_blockstore::VolumeId;
-use torus_metadata::Volume;
+use torus_metadata_core::Volume;
 use torus_upkeep::VolumeHost;
 use torus_volume::{BlockBits, PAGE, Repair, StoredPage};
 
@@ -54,7 +54,7 @@ impl Agent {
             };
             // A newer backup has replaced one of them.
             let snapshots: Option<Vec<_>> = backups.iter().map(find).collect();
-            let snapshots = snapshots.ok_or(torus_metadata::Refusal::Conflict)?;
+            let snapshots = snapshots.ok_or(torus_metadata_core::Refusal::Conflict)?;
             let repair = Repair::new(&services, owner, &snapshots, &self.options).await?;
             let stepped = repair.step(&mut lost, &fetch).await;
             drop(sources);

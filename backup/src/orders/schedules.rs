@@ -1,7 +1,7 @@
 //! Orders about the schedules of volumes, and about the defaults.
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{FeatureLevel, Queries, RecordEdit};
+use torus_metadata_core::{FeatureLevel, Queries, RecordEdit};
 
 use super::{Proposal, check_group};
 use crate::error::Result;

@@ -3,7 +3,7 @@
 //! Whatever begins to use a store saves its record again. So it cannot be removed at the same time.
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{Feed, Queries, RecordEdit, Refusal, Volume};
+use torus_metadata_core::{Feed, Queries, RecordEdit, Refusal, Volume};
 
 use super::{check_group, check_name};
 use crate::error::Result;

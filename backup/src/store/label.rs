@@ -2,7 +2,7 @@
 
 use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
 use minicbor::{Decode, Encode};
-use torus_metadata::ProtectedKey;
+use torus_metadata_core::ProtectedKey;
 use torus_volume::{KeyCost, new_key, protect, unprotect};
 
 use super::Store;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::field::encode;
 use torus_blockstore::{BlockRef, BlockState, BlockStore};
-use torus_metadata::StoreReport;
+use torus_metadata_core::StoreReport;
 
 use super::Keeper;
 use crate::Refusal;

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use torus_blockstore::{BlockRef, BlockState, Seal};
-use torus_metadata::RingVersion;
+use torus_metadata_core::RingVersion;
 
 use super::{Due, Keeper};
 use crate::{Refusal, Response, Usage};

@@ -7,7 +7,7 @@ use expect_test::{Expect, expect};
 use torus_blockstore::{
     Append, BlockKind, BlockRef, BlockStore, ByteRange, Epoch, FenceTable, Seal,
 };
-use torus_metadata::RingVersion;
+use torus_metadata_core::RingVersion;
 
 use super::Keeper;
 use crate::testing::{BLOCK_SIZE, FaultyStore, block, volume};

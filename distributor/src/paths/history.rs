@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use torus_blockstore::PeerId;
 use torus_dial::TcpCounts;
-use torus_metadata::{Passage, Path};
+use torus_metadata_core::{Passage, Path};
 
 /// A path is lossy if so many of the last probes have lost packets. That takes a loss of about 2 %.
 const PROBES: usize = 15;

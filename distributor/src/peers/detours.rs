@@ -5,7 +5,7 @@
 use rand::seq::IteratorRandom;
 use tokio::sync::watch;
 use torus_blockstore::PeerId;
-use torus_metadata::{Peer, PeerMap, Presence};
+use torus_metadata_core::{Peer, PeerMap, Presence};
 
 use super::{Health, HealthMap};
 

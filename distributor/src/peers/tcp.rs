@@ -13,7 +13,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::PeerId;
-use torus_metadata::PeerMap;
+use torus_metadata_core::PeerMap;
 use uuid::Uuid;
 
 use super::connection::{BULK, Reply, Target};
@@ -282,7 +282,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tokio::sync::mpsc;
     use torus_blockstore::{Append, Epoch};
-    use torus_metadata::Peer;
+    use torus_metadata_core::Peer;
 
     use super::*;
     use crate::protocol::frame::FrameReader;

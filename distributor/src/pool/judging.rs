@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::time::{Instant, sleep, timeout};
 use torus_blockstore::{Complaint, LARGE_TRANSFER, PeerId, VolumeId};
-use torus_metadata::Peer;
+use torus_metadata_core::Peer;
 
 use super::Shared;
 use crate::judge::{Likeness, PATIENCE, Probe, TOLERATED, Ticket, Verdict, Work, is_much_longer};

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 use torus_blockstore::{
     BlockRef, Layout, PeerId, Placement, PoolError, Protection, Space, VolumeId,
 };
-use torus_metadata::{Domains, RingVersion, SlowPeers, Volume, drop_while_enough};
+use torus_metadata_core::{Domains, RingVersion, SlowPeers, Volume, drop_while_enough};
 
 use super::{STARTUP_TIMEOUT, Shared};
 use crate::judge::Verdict;

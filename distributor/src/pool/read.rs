@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 use torus_blockstore::{BlockRef, ByteRange, Layout, PeerId, PoolError, PoolFuture};
-use torus_metadata::Volume;
+use torus_metadata_core::Volume;
 
 use super::Shared;
 use crate::hedge::{HEDGE_DELAY, Miss, early_delay};

@@ -31,7 +31,7 @@
 use bytes::Bytes;
 use torus_blockstore::field::{Field, encode};
 use torus_blockstore::{Append, BlockRef, ByteRange, Epoch, Payload, Seal, VolumeId, joined_crc};
-use torus_metadata::RingVersion;
+use torus_metadata_core::RingVersion;
 
 use super::frame::{Body, Frame};
 use super::{LIST_MAX, PADDING, PARTS_MAX, total_length};

@@ -33,7 +33,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use torus_blockstore::field::{Field, encode};
 use torus_blockstore::{BlockRef, BlockState, Epoch, Payload, VolumeId};
-use torus_metadata::{Revision, RingVersion};
+use torus_metadata_core::{Revision, RingVersion};
 
 use super::frame::{Body, Frame};
 use super::request::{

@@ -14,7 +14,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 use torus_blockstore::{BlockRef, PeerId};
-use torus_metadata::Queries;
+use torus_metadata_core::Queries;
 
 use self::plan::{PartPlan, Site, Sites, StewardJob, plan};
 use super::pass::{MAX_PUSHES, Pass};

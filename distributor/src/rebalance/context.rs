@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use torus_base::{Pacer, RateLimit};
 use torus_blockstore::{BlockRef, PeerId, Seal};
-use torus_metadata::{MetadataService, Ring, View};
+use torus_metadata_core::{MetadataService, Ring, View};
 
 use super::plan::RemoteCopy;
 use crate::keeper::Keeper;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker, Workers};
 use torus_blockstore::{BlockRef, PeerId, VolumeId};
-use torus_metadata::{Known, Mark, MetadataService, Presence, Revision, RingVersion, View};
+use torus_metadata_core::{Known, Mark, MetadataService, Presence, Revision, RingVersion, View};
 
 use super::context::{Context, StoreWork};
 use super::pass::Pass;
@@ -421,7 +421,8 @@ impl Changes {
 
 #[cfg(test)]
 mod tests {
-    use torus_metadata::{Scope, TempService};
+    use torus_metadata::TempService;
+    use torus_metadata_core::Scope;
 
     use super::*;
     use crate::Health;

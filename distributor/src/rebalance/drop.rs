@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
-use torus_metadata::{Queries, VolumeList};
+use torus_metadata_core::{Queries, VolumeList};
 
 use super::pass::{Pass, SealedBlock};
 use super::windows::windows_of;

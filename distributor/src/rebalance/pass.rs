@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use torus_base::Run;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
-use torus_metadata::FeatureLevel;
+use torus_metadata_core::FeatureLevel;
 
 use super::context::Context;
 use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};

@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::{OptionFuture, join};
 use tokio::time::{Instant, sleep};
 use torus_blockstore::{BlockRef, PeerId, Seal};
-use torus_metadata::Healing;
+use torus_metadata_core::Healing;
 
 use super::context::Context;
 use super::plan::Step;

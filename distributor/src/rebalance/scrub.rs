@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use torus_base::{Run, Setback, Worker};
 use torus_blockstore::{BlockRef, BlockState, ScrubPosition};
-use torus_metadata::{Scrub, now_ms};
+use torus_metadata_core::{Scrub, now_ms};
 
 use super::context::Context;
 use crate::Keeper;

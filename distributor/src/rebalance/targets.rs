@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{BlockRef, BlockState, ErasureCode, Layout, PeerId, Seal};
-use torus_metadata::Volume;
+use torus_metadata_core::Volume;
 
 use super::windows::is_being_written;
 use crate::{Part, Placer};
@@ -178,7 +178,7 @@ impl Finder {
 #[cfg(test)]
 mod tests {
     use torus_blockstore::{BlockIndex, BlockSpec, DiskClass, INodeIndex};
-    use torus_metadata::{Mark, Ring, RingKind, RingMember, RingVersion};
+    use torus_metadata_core::{Mark, Ring, RingKind, RingMember, RingVersion};
 
     use super::*;
     use crate::testing::{block, peer, volume};

@@ -16,7 +16,7 @@ use torus_blockstore::{
     Append, BlockKind, BlockPool, BlockRef, BlockState, BlockStore, ByteRange, Epoch, INodeIndex,
     PeerId, Seal,
 };
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Head, LogPosition, MetadataService, Outcome, RingVersion, Scope, SessionId, View,
     Window,
 };

@@ -4,7 +4,7 @@
 //! have it, the log ends there. So these copies must stay until a checkpoint includes the block.
 
 use torus_blockstore::{BlockKind, BlockRef};
-use torus_metadata::{RingVersion, Volume, VolumeList, Window};
+use torus_metadata_core::{RingVersion, Volume, VolumeList, Window};
 
 /// The volumes with an open window that uses another placement than the ring of this version, each with the start of its
 /// last window. That changes when the writer moves on.
@@ -47,7 +47,7 @@ pub(super) fn is_being_written(volume: &Volume, block: BlockRef) -> bool {
 #[cfg(test)]
 mod tests {
     use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, Layout};
-    use torus_metadata::{Head, Lock, LogPosition, SessionId};
+    use torus_metadata_core::{Head, Lock, LogPosition, SessionId};
 
     use super::*;
     use crate::testing::{block, peer, volume};

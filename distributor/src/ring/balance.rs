@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{Geometry, Layout, PeerId};
-use torus_metadata::{BlockForm, Ring, RingKind, RingMember, Volume};
+use torus_metadata_core::{BlockForm, Ring, RingKind, RingMember, Volume};
 
 use super::{Placer, levels_shared, spread};
 use crate::Usage;
@@ -205,7 +205,7 @@ fn shares(placer: &Placer, form: &BlockForm) -> Vec<f64> {
 
 #[cfg(test)]
 mod tests {
-    use torus_metadata::RingVersion;
+    use torus_metadata_core::RingVersion;
 
     use super::*;
     use crate::testing::peer;

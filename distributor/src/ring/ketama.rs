@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use torus_blockstore::{BlockRef, PeerId};
-use torus_metadata::RingMember;
+use torus_metadata_core::RingMember;
 
 /// Number of points of a member of average weight.
 const POINTS_PER_MEMBER: u128 = 2048;

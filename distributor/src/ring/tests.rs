@@ -8,7 +8,7 @@ use std::sync::Arc;
 use expect_test::{Expect, expect};
 use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, PeerId, VolumeId};
-use torus_metadata::{Ring, RingKind, RingMember, RingVersion};
+use torus_metadata_core::{Ring, RingKind, RingMember, RingVersion};
 
 use super::Placer;
 

@@ -2,7 +2,7 @@
 
 use torus_blockstore::{Append, BlockRef, VolumeId};
 use torus_dial::Access;
-use torus_metadata::ConnectedUser;
+use torus_metadata_core::ConnectedUser;
 
 use crate::keeper::REPAIR_EPOCH;
 use crate::{Request, StateQuery};

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use torus_blockstore::field::encode;
-use torus_metadata::ConnectedUser;
+use torus_metadata_core::ConnectedUser;
 
 use super::access::allows;
 use super::{Identity, PeerServer, Responder};

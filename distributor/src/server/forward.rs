@@ -2,7 +2,7 @@
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy};
 use tokio::time::timeout;
-use torus_metadata::View;
+use torus_metadata_core::View;
 
 use super::PeerServer;
 use super::connection::{HELLO_TIMEOUT, ServeError};

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, duplex, split};
 use tokio::net::TcpStream;
 use torus_blockstore::{Append, BlockRef, ByteRange, Epoch};
 use torus_dial::{Access, Name, Role, User};
-use torus_metadata::{Command, IssuedCredentials, MetadataService};
+use torus_metadata_core::{Command, IssuedCredentials, MetadataService};
 use uuid::Uuid;
 
 use crate::protocol::APPEND;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use torus_blockstore::{DataFile, Disk, SimDisk};
-use torus_metadata::{Peer, TempService};
+use torus_metadata::TempService;
+use torus_metadata_core::Peer;
 
 use super::*;
 use crate::testing::{block, initialised, peer, store_on, volume};

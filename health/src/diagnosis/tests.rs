@@ -1,6 +1,6 @@
 //! Four hosts with a peer each. The disk and the complaints are those of peer 3.
 
-use torus_metadata::LastingComplaint;
+use torus_metadata_core::LastingComplaint;
 
 use super::*;
 

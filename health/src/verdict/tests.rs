@@ -1,7 +1,7 @@
 //! The state of one volume, after what has happened since its census.
 
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, VolumeId};
-use torus_metadata::{
+use torus_metadata_core::{
     Findings, Head, LogPosition, Loss, Peer, Revision, Ring, RingKind, RingMember, RingVersion,
     SessionId, StoreReport,
 };

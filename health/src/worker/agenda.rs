@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use torus_base::Setback;
 use torus_blockstore::{PeerId, VolumeId};
-use torus_metadata::{
+use torus_metadata_core::{
     Census, ContentVersion, Findings, Head, Known, LogPosition, Peer, Presence, Revision,
     RingVersion, SessionId, Volume, VolumeState, Window,
 };

@@ -17,8 +17,8 @@ use crate::fixtures;
 use crate::model::{
     Answer, Command, Event, EventKind, Outcome, Query, Refusal, Revision, SessionId,
 };
+use crate::replica::Replica;
 use crate::rpc::{Backend, Call, Failure, Reply, WatchItems};
-use crate::server::replica::Replica;
 use crate::service::error::Error;
 use crate::service::follow::follow;
 use crate::service::{Filter, MetadataService, WatchItem};
@@ -54,7 +54,7 @@ async fn serve_backend(backend: impl Backend) -> (String, AbortOnDropHandle<()>)
         let members = vec![address.to_owned()].into();
         let service = crate::server::service(
             Arc::new(backend),
-            Arc::new(Replica::new()),
+            Arc::new(Replica::default()),
             members,
             Dial::default(),
         );

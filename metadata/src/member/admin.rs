@@ -18,10 +18,11 @@ use torus_raft::RaftNode;
 use super::core::Core;
 use super::operator::OperatorRequest;
 use super::{audit, backup, group, joining, leadership, moving};
+use crate::Privilege;
 use crate::client::admin::AdminClient;
-use crate::clock::now_ms;
 use crate::machine::backup::Backup;
 use crate::model::NodeId;
+use crate::now_ms;
 use crate::rpc::admin::{
     Admin as AdminService, Applicant, BackupPart, Change, ChangeResult, Chunk, Denied, GroupStatus,
     InitOptions, InitResult, Initialised, Membership, RestoreResult, Restored, StatusResult,
@@ -30,7 +31,7 @@ use crate::rpc::admin::{
 use crate::rpc::files::{FileReport, UnwrittenFile};
 use crate::rpc::workers::{self, TroubledWorkers, WorkersReply, WorkersRequest};
 use crate::rpc::{DAMAGED, Failure, caller};
-use crate::server::access::{self, Privilege};
+use crate::server::access;
 
 /// How often `init` checks whether the members are voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -103,7 +104,7 @@ impl Admin {
         };
         // A timeout is not an error: the caller sees the number.
         drop(tokio::time::timeout(INIT_TIMEOUT, registered).await);
-        replica.read().state.peers.len()
+        replica.read().state.peers().len()
     }
 
     /// Waits until `members` have joined, and the votes are spread over them. Until then, the loss of this daemon
@@ -191,14 +192,14 @@ impl Admin {
             quorum_acked_ms: status.quorum_acked_ms,
             is_full: status.is_full,
             is_exhausted: status.is_exhausted,
-            voters_max: machine.state.group.voters_max,
+            voters_max: machine.state.group().voters_max,
             revision: machine.state.revision(),
             sessions: machine.state.sessions().count() as u64,
-            members: status.members.into_iter().map(Into::into).collect(),
+            members: status.members.into_iter().map(super::machine::group_member).collect(),
             leader: status.leader.map(|leader| NodeId(leader.node)),
             matched,
             // Raft uses new voters at once. Until that is committed, the next leader may still need the former ones.
-            joint: status.joint || machine.state.group.joint,
+            joint: status.joint || machine.state.group().joint,
             generation: machine.state.generation(),
             level: machine.state.level(),
             known_level: self.0.tuning.level,
@@ -210,7 +211,7 @@ impl Admin {
                     .get()
                     .map_or(0, |at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
             ),
-            global: machine.state.global.clone(),
+            global: machine.state.global().cloned(),
             late: node.late_voters().into_iter().map(NodeId).collect(),
             undecided: node.undecided().into_iter().map(NodeId).collect(),
             certificates: torus_dial::expiry::served(),

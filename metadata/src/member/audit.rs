@@ -6,8 +6,8 @@ use std::sync::Arc;
 use torus_dial::Caller;
 
 use super::core::Core;
-use crate::clock::now_ms;
 use crate::model::{AuditEntry, Command, FeatureLevel, NodeId};
+use crate::now_ms;
 use crate::rpc::admin::Change;
 use crate::rpc::workers::WorkerAction;
 use crate::service::MetadataService;
@@ -49,7 +49,7 @@ fn add(core: &Arc<Core>, caller: Option<Caller>, mut change: String) {
         }
         _ => ("peer".to_owned(), core.options.address.clone()),
     };
-    if core.replica.read().state.level < FeatureLevel(5) {
+    if core.replica.read().state.level() < FeatureLevel(5) {
         return;
     }
     let (client, entry) = (core.client(), AuditEntry { at_ms: now_ms(), user, host, change });

@@ -9,10 +9,10 @@ use torus_raft::{Identity, Position, RaftNode};
 use uuid::Uuid;
 
 use super::core::{Core, linearize};
-use crate::clock::now_ms;
 use crate::machine::Machine;
 use crate::machine::backup::{Backup, BackupInfo};
 use crate::machine::image::Image;
+use crate::now_ms;
 use crate::rpc::Failure;
 use crate::rpc::admin::{Denied, Restored};
 
@@ -45,8 +45,8 @@ pub(super) async fn create(core: &Core) -> Result<mpsc::Receiver<Vec<u8>>, Denie
 /// Describes a backup of `image`, made now. `None` before `init`.
 pub(super) fn info(image: &Image, Position { term, index }: Position) -> Option<BackupInfo> {
     Some(BackupInfo {
-        cluster: image.state.global.as_ref()?.cluster,
-        generation: image.state.generation,
+        cluster: image.state.global()?.cluster,
+        generation: image.state.generation(),
         revision: image.state.revision(),
         term,
         index,
@@ -87,7 +87,7 @@ pub(super) async fn create_group(core: &Core, backup: Backup) -> Result<Restored
     let now_ms = now_ms().max(backup.info.created_ms);
     let founder = (core.options.peer, &*core.options.address);
     let (machine, node) = backup.machine.into_new_group(now_ms, founder, "a backup");
-    let generation = machine.state.generation;
+    let generation = machine.state.generation();
     let [cluster_id, group] = [cluster, Uuid::new_v4()].map(|name| *name.as_bytes());
     let identity = Identity { cluster: cluster_id, group, node: node.0 };
     // If this fails, nothing has changed yet.

@@ -101,7 +101,7 @@ fn newer_generation(core: &Core, others: &[(String, GroupStatus)]) -> Option<For
     let own = {
         let state = &core.replica.read().state;
         // A new member does not know its generation yet.
-        state.global.as_ref().map(|_| state.generation())?
+        state.global().map(|_| state.generation())?
     };
     let (address, found) = others.iter().find(|(_, found)| found.generation > own)?;
     let (address, dir) = (address.clone(), core.options.dir.clone());

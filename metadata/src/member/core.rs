@@ -29,12 +29,12 @@ use crate::model::{
     Response, Revision, SessionId,
 };
 use crate::planted::{InjectedBug, is_planted};
+use crate::replica::Replica;
 use crate::rpc::admin::{Denied, Membership};
 use crate::rpc::files::FileReport;
 use crate::rpc::{Backend, Call, Failure, Freshness, Reply, WatchItems};
 use crate::server::activity::ActivityTracker;
 use crate::server::deadlines::Deadlines;
-use crate::server::replica::Replica;
 use crate::service::Filter;
 
 /// How long one attempt may take before the caller looks for another leader.
@@ -92,7 +92,7 @@ impl Core {
         Self {
             options,
             tuning: Tuning { dial, ..tuning },
-            replica: Arc::new(Replica::new()),
+            replica: Arc::new(Replica::default()),
             node: RwLock::default(),
             transport: SharedTransport::default(),
             state: watch::Sender::new(MemberState::WaitingForInit),
@@ -213,7 +213,7 @@ impl Core {
 
     /// Maximum number of voters, as far as this member knows.
     pub(super) fn voters_max(&self) -> usize {
-        usize::try_from(self.replica.read().state.group.voters_max).unwrap_or(usize::MAX)
+        usize::try_from(self.replica.read().state.group().voters_max).unwrap_or(usize::MAX)
     }
 
     pub(super) fn cluster(&self, node: &RaftNode) -> Uuid {
@@ -260,7 +260,7 @@ impl Core {
         proposal: &Proposal,
     ) -> Result<Response, Failure> {
         // Older members would stop at such an entry. The level never falls, so the check holds whoever leads.
-        let admitted = proposal.check_level(self.replica.read().state.level);
+        let admitted = proposal.check_level(self.replica.read().state.level());
         let is_unchecked =
             is_planted(InjectedBug::LevelUnchecked) && !node.leadership().borrow().is_self;
         if let Err(refusal) = admitted
@@ -297,7 +297,7 @@ impl Core {
             let waited = timeout(ATTEMPT_TIMEOUT, self.wait_for_tenure(&node)).await;
             waited.map_err(|_| Failure::Unavailable)??;
         }
-        let audit = audit.filter(|_| self.replica.read().state.level >= FeatureLevel(3));
+        let audit = audit.filter(|_| self.replica.read().state.level() >= FeatureLevel(3));
         let proposal = Proposal::Command { request, command, audit };
         let mut response = self.propose(&node, &proposal).await?;
         if let Ok(Applied { outcome: Outcome::Epoch(epoch), .. }) = &mut response
@@ -354,7 +354,7 @@ impl Core {
             return Err(Failure::Unavailable);
         };
         let now = Instant::now();
-        leader_sessions.deadlines.update(&machine.state.sessions, now, Duration::ZERO);
+        leader_sessions.deadlines.update(machine.state.sessions_by_id(), now, Duration::ZERO);
         leader_sessions.deadlines.keep_alive(sessions, now).ok_or(Failure::Unavailable)
     }
 }
@@ -399,7 +399,7 @@ impl Backend for Core {
         };
         let (mut is_connected, stop) = (self.is_connected.subscribe(), self.stop.clone());
         let stopped = stop.clone();
-        let items = self.replica.watch(from, filter, async move {
+        let items = crate::server::watches::watch(&self.replica, from, filter, async move {
             // The state of this member may be out of date, so the client should watch another one.
             stop.run_until_cancelled(is_connected.wait_for(|is_connected| !is_connected)).await;
         });

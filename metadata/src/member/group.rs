@@ -85,11 +85,11 @@ fn unasked_choice(core: &Core, status: &Status) -> VoterChoice {
     let by_address =
         |peer: &Peer| Some(status.members.iter().find(|it| it.address == peer.address)?.node);
     let founder = state
-        .peers
+        .peers()
         .values()
         .filter(|peer| peer.node.is_none())
         .filter_map(|peer| Some((by_address(peer)?, peer)));
-    let others = state.peers.values().filter_map(|peer| Some((peer.node?.0, peer)));
+    let others = state.peers().values().filter_map(|peer| Some((peer.node?.0, peer)));
     let peers: BTreeMap<u64, &Peer> = founder.chain(others).collect();
     let members =
         status.members.iter().map(|it| (it.node, &*it.address, peers.get(&it.node).copied()));

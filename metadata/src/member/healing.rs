@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use torus_raft::RaftNode;
 
 use super::core::Core;
-use crate::clock::now_ms;
+use crate::now_ms;
 use crate::service::MetadataService;
 use crate::state::LeaderTimers;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::core::Core;
-use crate::clock::now_ms;
 use crate::model::{Command, Incident};
+use crate::now_ms;
 use crate::service::MetadataService;
 use crate::service::error::Error;
 

@@ -35,7 +35,7 @@ pub(super) async fn join(core: &Arc<Core>, applicant: Applicant) -> Result<Membe
     let change_lock = core.change_lock.acquire().await.map_err(|_| Failure::Unavailable)?;
     check_identity(core, &node, &applicant).await?;
     check_level(core, &applicant)?;
-    let known = core.replica.read().state.nodes.get(&applicant.peer).copied();
+    let known = core.replica.read().state.node_of(applicant.peer);
     let allocate = Command::AllocateNode { peer: applicant.peer };
     let id = match core.client().execute(allocate).await {
         Ok(applied) => match applied.outcome {
@@ -65,8 +65,8 @@ pub(super) async fn join(core: &Arc<Core>, applicant: Applicant) -> Result<Membe
 async fn check_identity(core: &Core, node: &RaftNode, applicant: &Applicant) -> Result<(), Denied> {
     let (id, address) = {
         let state = &core.replica.read().state;
-        let peer = state.peers.get(&applicant.peer);
-        (state.nodes.get(&applicant.peer).copied(), peer.map(|peer| peer.address.clone()))
+        let peer = state.peers().get(&applicant.peer);
+        (state.node_of(applicant.peer), peer.map(|peer| peer.address.clone()))
     };
     for member in node.status().members {
         let is_same = Some(NodeId(member.node)) == id || Some(&member.address) == address.as_ref();

@@ -39,7 +39,7 @@ pub(super) async fn keep_fit(core: Arc<Core>, node: Arc<RaftNode>) {
 /// `None` if the daemon has not registered yet.
 fn stores_blocks(core: &Core, address: &str) -> Option<bool> {
     let machine = core.replica.read();
-    machine.state.peers.values().find(|it| it.address == address).map(|it| it.stores_blocks())
+    machine.state.peers().values().find(|it| it.address == address).map(|it| it.stores_blocks())
 }
 
 /// Transfers the leadership to a voter that answers and has room for commands. Returns whether

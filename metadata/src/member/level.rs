@@ -4,9 +4,9 @@ use torus_raft::RaftNode;
 
 use super::core::Core;
 use crate::client::admin::AdminClient;
-use crate::clock::now_ms;
 use crate::machine::Proposal;
 use crate::model::{FeatureLevel, NodeId};
+use crate::now_ms;
 
 /// Raises the feature level of the cluster to what all members support.
 pub(super) async fn maintain_level(core: &Core, node: &RaftNode) {

@@ -127,7 +127,7 @@ async fn handle_as_member(core: &Arc<Core>, request: OperatorRequest) {
     let cluster = core.cluster(&node);
     match request {
         // An interrupted `init` left the group without its initial state.
-        OperatorRequest::Init(options, answer) if core.replica.read().state.global.is_none() => {
+        OperatorRequest::Init(options, answer) if core.replica.read().state.global().is_none() => {
             reply(answer, initialise(core, options).await);
         }
         OperatorRequest::Init(_, answer) | OperatorRequest::Join(_, answer) => {

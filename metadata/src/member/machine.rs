@@ -9,7 +9,7 @@ use torus_raft::{Role, SnapshotWriter, StateMachine, Unsupported};
 use crate::machine::Proposal;
 use crate::machine::image::Image;
 use crate::model::{FeatureLevel, GroupMember, NodeId};
-use crate::server::replica::Replica;
+use crate::replica::Replica;
 
 /// Applies the log to the replica, from which the rest of the member reads.
 pub(super) struct Applier {
@@ -36,7 +36,7 @@ impl StateMachine for Applier {
     }
 
     fn set_members(&mut self, members: &[torus_raft::Member], joint: bool) {
-        let members = members.iter().cloned().map(Into::into).collect();
+        let members = members.iter().cloned().map(group_member).collect();
         self.replica.update(|machine| machine.set_members(members, joint));
     }
 
@@ -62,9 +62,7 @@ impl StateMachine for Applier {
     }
 }
 
-impl From<torus_raft::Member> for GroupMember {
-    fn from(member: torus_raft::Member) -> Self {
-        let torus_raft::Member { node, address, role, .. } = member;
-        Self { node: NodeId(node), address, votes: role == Role::Voter }
-    }
+pub(super) fn group_member(member: torus_raft::Member) -> GroupMember {
+    let torus_raft::Member { node, address, role, .. } = member;
+    GroupMember { node: NodeId(node), address, votes: role == Role::Voter }
 }

@@ -43,7 +43,7 @@ impl Observer {
     }
 
     pub fn level(&self) -> FeatureLevel {
-        self.0.replica.read().state.level
+        self.0.replica.read().state.level()
     }
 
     /// How long commits took while this member was the leader.

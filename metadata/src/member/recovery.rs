@@ -10,12 +10,12 @@ use torus_raft::{Identity, Options, RaftNode, RecoveredState};
 use uuid::Uuid;
 
 use super::machine::Applier;
-use crate::clock::now_ms;
 use crate::machine::Machine;
 use crate::machine::image::Image;
 use crate::model::{FeatureLevel, NodeId, Peer};
+use crate::now_ms;
+use crate::replica::Replica;
 use crate::rpc::admin::Restored;
-use crate::server::replica::Replica;
 use crate::state::State;
 
 /// Why the recovery failed. The folder of the old member was not changed.
@@ -52,13 +52,13 @@ impl OfflineMember {
 
     /// Reads the folder of a stopped member.
     pub async fn read(dir: &Path) -> Result<Self, RecoverError> {
-        let replica = Arc::new(Replica::new());
+        let replica = Arc::new(Replica::default());
         let applier = Applier { replica: Arc::clone(&replica), level: FeatureLevel::OWN };
         let recovered = RaftNode::read_state(&Options::new(dir, ""), applier).await;
         let recovered =
             recovered.map_err(|source| RecoverError::Raft { dir: dir.to_owned(), source })?;
         let machine = replica.update(std::mem::take);
-        if machine.state.global.is_none() {
+        if machine.state.global().is_none() {
             return Err(RecoverError::NotInitialised { dir: dir.to_owned() });
         }
         Ok(Self { recovered, machine })
@@ -80,7 +80,7 @@ impl OfflineMember {
             Some(node) => node == self.node(),
             None => Some(&*peer.address) == self.address(),
         };
-        let peers = self.machine.state.peers.values();
+        let peers = self.machine.state.peers().values();
         let (linked, unlinked): (Vec<_>, Vec<_>) =
             peers.filter(is_own).partition(|it| it.node.is_some());
         // A peer that was replaced may have had the same address.
@@ -125,7 +125,7 @@ impl OfflineMember {
         let (cluster, last) = (self.cluster(), self.recovered.last);
         let origin = format!("the peer at {address}");
         let (machine, node) = self.machine.into_new_group(now_ms(), (peer, address), &origin);
-        let generation = machine.state.generation;
+        let generation = machine.state.generation();
         let group = *Uuid::new_v4().as_bytes();
         let identity = Identity { cluster: *cluster.as_bytes(), group, node: node.0 };
         let image = Image::of(&machine);

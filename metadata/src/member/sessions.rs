@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use torus_raft::RaftNode;
 
 use super::core::{Core, LeaderSessions};
-use crate::clock::now_ms;
 use crate::machine::{Proposal, Tenure};
 use crate::model::{FeatureLevel, SessionId};
+use crate::now_ms;
 use crate::rpc::Failure;
 use crate::server::deadlines::Deadlines;
 
@@ -46,7 +46,7 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
 /// added, because no keep-alive could be answered during the election.
 async fn begin_tenure(core: &Core, node: &RaftNode) -> Option<Tenure> {
     let tenure = Tenure(rand::random_range(1..=u64::MAX));
-    let knows_floor = || core.replica.read().state.level >= FeatureLevel::FLOOR;
+    let knows_floor = || core.replica.read().state.level() >= FeatureLevel::FLOOR;
     loop {
         let now_ms = knows_floor().then(now_ms);
         core.propose(node, &Proposal::BeginTenure(tenure, now_ms)).await.ok()?.ok()?;
@@ -61,7 +61,7 @@ async fn begin_tenure(core: &Core, node: &RaftNode) -> Option<Tenure> {
     }
     let extra = Duration::from_millis(core.tuning.timing.election_max_ms);
     let mut deadlines = Deadlines::default();
-    deadlines.update(&machine.state.sessions, Instant::now(), extra);
+    deadlines.update(machine.state.sessions_by_id(), Instant::now(), extra);
     *core.leader_sessions() = Some(LeaderSessions { tenure, deadlines });
     core.tenure_began.notify_waiters();
     Some(tenure)
@@ -76,7 +76,8 @@ async fn expire(core: &Core, node: &RaftNode, tenure: Tenure) {
             continue;
         }
         for session in &expired {
-            let owner = core.replica.read().state.sessions.get(session).map(|it| it.owner.clone());
+            let owner =
+                core.replica.read().state.sessions_by_id().get(session).map(|it| it.owner.clone());
             tracing::info!(%session, owner, "the session has expired");
         }
         // Retried until it is decided: meanwhile the sessions can neither be extended nor reported
@@ -99,6 +100,6 @@ fn expired(core: &Core, tenure: Tenure) -> Option<Vec<SessionId>> {
     let mut leader_sessions = core.leader_sessions();
     let leader_sessions = leader_sessions.as_mut()?;
     let now = Instant::now();
-    leader_sessions.deadlines.update(&machine.state.sessions, now, Duration::ZERO);
+    leader_sessions.deadlines.update(machine.state.sessions_by_id(), now, Duration::ZERO);
     Some(leader_sessions.deadlines.take_expired(now, BATCH))
 }

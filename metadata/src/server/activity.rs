@@ -3,8 +3,8 @@
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::clock::now_ms;
 use crate::model::{Activity, Report, Symptoms};
+use crate::now_ms;
 use crate::state::State;
 
 /// Voters copy the activity this often.
@@ -32,8 +32,8 @@ impl ActivityTracker {
     /// Forgets what no longer exists, and returns the rest.
     pub(crate) fn read(&self, state: &State) -> Activity {
         let activity = &mut self.lock().activity;
-        activity.volumes.retain(|id, _| state.volumes.contains_key(id));
-        activity.scrubs.retain(|id, _| state.peers.contains_key(id));
+        activity.volumes.retain(|id, _| state.find_volume(*id).is_some());
+        activity.scrubs.retain(|id, _| state.peers().contains_key(id));
         activity.prune();
         // They grow with the square of the hosts, and a new leader gets them within seconds.
         Activity { paths: Default::default(), ..activity.clone() }

@@ -8,8 +8,8 @@ use futures::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response as Reply, Status, Streaming};
 
 use super::Core;
-use crate::clock::now_ms;
 use crate::model::{FeatureLevel, GroupMember, NodeId};
+use crate::now_ms;
 use crate::rpc::Failure;
 use crate::rpc::admin::{
     Admin as AdminService, BackupPart, Change, ChangeResult, Chunk, Denied, GroupStatus,
@@ -29,7 +29,7 @@ pub(super) struct Admin {
 impl Admin {
     fn status(&self) -> Result<GroupStatus, Denied> {
         let machine = self.core.replica.read();
-        let global = machine.state.global.as_ref().ok_or(Failure::NotInitialised)?;
+        let global = machine.state.global().ok_or(Failure::NotInitialised)?;
         // Every command is applied at once, and there is no log that would need a snapshot.
         let index = self.core.index.load(Ordering::Relaxed);
         Ok(GroupStatus {
@@ -54,7 +54,7 @@ impl Admin {
             leader: Some(NODE),
             matched: [(NODE, index)].into(),
             joint: false,
-            voters_max: machine.state.group.voters_max,
+            voters_max: machine.state.group().voters_max,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: now_ms(),
             late: Vec::new(),

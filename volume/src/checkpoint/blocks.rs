@@ -3,7 +3,7 @@
 use futures::future::{OptionFuture, try_join};
 use futures::{StreamExt, stream};
 use torus_blockstore::{BlockIndex, BlockRef, INodeRef, VolumeId};
-use torus_metadata::Head;
+use torus_metadata_core::Head;
 
 use super::inode_store::{INodeStore, LoadError, inode_block};
 use super::{ObjectRef, Root};

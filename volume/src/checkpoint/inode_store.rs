@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use torus_blockstore::{
     BlockIndex, BlockKind, BlockPool, BlockRef, ByteRange, INodeRef, PeerId, PoolError,
 };
-use torus_metadata::Head;
+use torus_metadata_core::Head;
 
 use super::format::{self, HEADER_LEN, ObjectRef, Root};
 

@@ -1,7 +1,7 @@
 //! Whether the garbage of cold blocks can be collected on peers that are nearly full.
 
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex};
-use torus_metadata::{FeatureLevel, Mark, Volume};
+use torus_metadata_core::{FeatureLevel, Mark, Volume};
 
 use super::Cluster;
 

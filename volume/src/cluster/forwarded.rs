@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use torus_blockstore::VolumeId;
-use torus_metadata::Forwarding;
+use torus_metadata_core::Forwarding;
 
 use super::Cluster;
 use crate::checkpoint::LoadError;

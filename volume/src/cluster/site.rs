@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use torus_metadata::{Command, FeatureLevel, Queries, Revision, Volume, WriterSite};
+use torus_metadata_core::{Command, FeatureLevel, Queries, Revision, Volume, WriterSite};
 
 use super::Cluster;
 use crate::Error;

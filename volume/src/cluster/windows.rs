@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::future::{OptionFuture, join};
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, Complaint, PeerId, Placement};
-use torus_metadata::{Command, Head, LogPosition, Queries, Refusal, RingVersion, Window};
+use torus_metadata_core::{Command, Head, LogPosition, Queries, Refusal, RingVersion, Window};
 
 use super::Cluster;
 use crate::Error;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use torus_blockstore::{BlockKind, BlockRef, BlockState, Epoch, INodeRef};
-use torus_metadata::{Command, Forwarding, Queries, Volume};
+use torus_metadata_core::{Command, Forwarding, Queries, Volume};
 
 use crate::block_bits::BlockBits;
 use crate::cluster::Cluster;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use futures::future::LocalBoxFuture;
 use torus_blockstore::Epoch;
-use torus_metadata::{Refusal, Snapshot, Volume};
+use torus_metadata_core::{Refusal, Snapshot, Volume};
 
 use super::Compactor;
 use super::survey::{Owner, owners};

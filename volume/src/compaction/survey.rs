@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::{BlockRef, INodeRef};
-use torus_metadata::{Forwarding, Head, Snapshot, SnapshotId, Volume};
+use torus_metadata_core::{Forwarding, Head, Snapshot, SnapshotId, Volume};
 
 use super::choice::{Choice, Limits, choose};
 use crate::block_bits::BlockBits;

@@ -12,7 +12,7 @@
 
 use torus_blockstore::field::{Field, decode, encode};
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, ByteRange, INodeIndex, VolumeId};
-use torus_metadata::{Forwarding, SnapshotId};
+use torus_metadata_core::{Forwarding, SnapshotId};
 
 use super::marked;
 use crate::block_bits::BlockBits;

@@ -1,7 +1,7 @@
 //! The names of the blocks of forwardings. Pure.
 
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, INodeRef, VolumeId};
-use torus_metadata::{Forwarding, SnapshotId};
+use torus_metadata_core::{Forwarding, SnapshotId};
 
 /// The index of a target is the ID of its keeper, and then its own number in this many bits.
 const TARGET_BITS: u32 = 22;

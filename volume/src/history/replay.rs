@@ -12,7 +12,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use rangemap::RangeSet;
 use tokio::time::timeout;
 use torus_blockstore::{Epoch, PoolError};
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Queries, Refusal, Replay, Snapshot, Transaction, Volume, VolumeEdit,
 };
 

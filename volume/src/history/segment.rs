@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use torus_blockstore::{BlockRef, ByteRange, PoolError};
-use torus_metadata::{Clock, Snapshot};
+use torus_metadata_core::{Clock, Snapshot};
 
 use crate::Error;
 use crate::cluster::Cluster;

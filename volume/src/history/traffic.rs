@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use futures::future::BoxFuture;
 use torus_blockstore::Epoch;
-use torus_metadata::{Clock, Snapshot, Span, SpanLog, Volume};
+use torus_metadata_core::{Clock, Snapshot, Span, SpanLog, Volume};
 
 use super::segment::{Segment, Traffic};
 use crate::cluster::Cluster;

@@ -24,7 +24,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use torus_blockstore::{Disk, DiskFile, Epoch, Mapping};
-use torus_metadata::WriterId;
+use torus_metadata_core::WriterId;
 
 use crate::HolderId;
 use crate::record::PAGE;

@@ -1,6 +1,6 @@
 //! Keeps the [`Clock`] of a log that has [clock records](ClockRecord). Pure.
 
-use torus_metadata::Clock;
+use torus_metadata_core::Clock;
 
 use crate::record::{ClockRecord, ExtentKind, Header, PAGE, RecordExtent, Stamp};
 

@@ -1,7 +1,7 @@
 //! Takes the lock of a volume, and decides whether the journal of this host continues its content.
 
 use torus_blockstore::Epoch;
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Error as MetadataError, FeatureLevel, Lock, Outcome, Queries, Refusal, SessionId,
     Volume as Metadata, WriterId,
 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use torus_blockstore::BlockRef;
-use torus_metadata::{Command, Feed, Volume};
+use torus_metadata_core::{Command, Feed, Volume};
 
 use crate::Error;
 use crate::cluster::Cluster;

@@ -8,7 +8,7 @@
 //! |     72 |    4 | magic   | `TCLK`                                                      |
 //! |     76 |    8 | second  | since 1970                                                  |
 //! |     84 |    8 | size    | of the volume, in bytes                                     |
-//! |     92 |    8 | written | the total of the [`Clock`](torus_metadata::Clock) until now |
+//! |     92 |    8 | written | the total of the [`Clock`](torus_metadata_core::Clock) until now |
 //! |    100 |    8 | trimmed | the same                                                    |
 
 use torus_blockstore::field::u64_at;

@@ -7,7 +7,7 @@ use futures::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use torus_blockstore::{BlockRef, Epoch, PeerId, PoolError, Seal};
-use torus_metadata::{Head, Queries, SlowPeers, Volume};
+use torus_metadata_core::{Head, Queries, SlowPeers, Volume};
 
 use super::ending::{is_damaged, is_end_known};
 use super::fetch::fetch;

@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::PeerId;
-use torus_metadata::{Queries, RingVersion, Volume};
+use torus_metadata_core::{Queries, RingVersion, Volume};
 
 use crate::cluster::Cluster;
 

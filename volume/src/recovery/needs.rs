@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use torus_blockstore::{BlockPool, BlockRef, PeerId, PoolError};
-use torus_metadata::{Peer, Queries, Volume};
+use torus_metadata_core::{Peer, Queries, Volume};
 
 use super::ending::is_end_known;
 use super::fetch::fetch;

@@ -3,7 +3,7 @@
 use futures::TryFutureExt;
 use futures::future::try_join_all;
 use tokio::task::JoinSet;
-use torus_metadata::{Error, Followed, Head, Refusal, Volume, WriterId};
+use torus_metadata_core::{Error, Followed, Head, Refusal, Volume, WriterId};
 
 use crate::OpenError;
 use crate::checkpoint::{INodeStore, LoadError};

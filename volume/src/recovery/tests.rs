@@ -5,7 +5,7 @@ use super::*;
 use bytes::Bytes;
 use expect_test::{Expect, expect};
 use torus_blockstore::{BlockKind, Seal, VolumeId};
-use torus_metadata::{LogPosition, RingVersion};
+use torus_metadata_core::{LogPosition, RingVersion};
 
 use crate::record::{ExtentKind, PAGE, Place, RecordExtent, encode_header};
 

@@ -1,12 +1,12 @@
 //! Which snapshots can need a block. Pure.
 //!
-//! Within a [lineage](torus_metadata::Volume::lineage), a map has no old block that the map before it lacks. So a block is
+//! Within a [lineage](torus_metadata_core::Volume::lineage), a map has no old block that the map before it lacks. So a block is
 //! needed only if the first map after it has it, or the first map of a later lineage.
 
 use std::collections::BTreeSet;
 
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, VolumeId};
-use torus_metadata::SnapshotId;
+use torus_metadata_core::SnapshotId;
 
 use crate::forwarding::marked;
 use crate::moment::Moment;
@@ -91,7 +91,7 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
-    use torus_metadata::LogPosition;
+    use torus_metadata_core::LogPosition;
 
     use super::*;
     use crate::forwarding::target;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use torus_blockstore::{BlockIndex, Epoch, INodeRef, VolumeId};
-use torus_metadata::{Followed, Head, LogPosition, VolumeFormat};
+use torus_metadata_core::{Followed, Head, LogPosition, VolumeFormat};
 
 use super::Packer;
 use crate::adoption::{Adoption, Need};

@@ -5,7 +5,7 @@ mod compressed;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeRef, Seal};
-use torus_metadata::Volume;
+use torus_metadata_core::Volume;
 
 use self::compressed::PartialBlock;
 use super::{BlockLayout, store};

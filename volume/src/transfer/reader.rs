@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use torus_blockstore::{BlockRef, ByteRange};
-use torus_metadata::{Snapshot, Volume as Metadata};
+use torus_metadata_core::{Snapshot, Volume as Metadata};
 
 use super::{BlockLayout, page_ranges, store};
 use crate::cluster::Cluster;

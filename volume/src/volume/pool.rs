@@ -14,7 +14,7 @@ use torus_blockstore::{
     Append, BlockKind, BlockPool, BlockRef, BlockState, ByteRange, Epoch, PeerId, Placement,
     PoolError, ReplicationError, Seal, Space, VolumeId,
 };
-use torus_metadata::View;
+use torus_metadata_core::View;
 
 #[derive(Debug)]
 struct BlockCopy {

@@ -12,10 +12,10 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
 use torus_blockstore::{BlockKind, BlockRef, BlockSpec};
-use torus_metadata::{
+use torus_metadata::TempService;
+use torus_metadata_core::{
     Answer, Applied, Command, Error as MetadataError, GlobalMetadata, MetadataService,
-    ProtectedKey, Query, Ring, RingKind, RingMember, RingVersion, Scope, TempService, View,
-    Volume as Metadata,
+    ProtectedKey, Query, Ring, RingKind, RingMember, RingVersion, Scope, View, Volume as Metadata,
 };
 
 use super::pool::{MemoryPool, peer};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use torus_blockstore::{INodeIndex, VolumeId};
-use torus_metadata::{Forwarding, Volume};
+use torus_metadata_core::{Forwarding, Volume};
 
 use super::{Event, Writer};
 use crate::Aging;

@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 
 use torus_blockstore::{INodeIndex, INodeRef};
-use torus_metadata::{Command, Head, LogPosition, Outcome, Snapshot, SnapshotId};
+use torus_metadata_core::{Command, Head, LogPosition, Outcome, Snapshot, SnapshotId};
 
 use super::{Event, Writer};
 use crate::checkpoint::{MAX_REWRITE, Prepared};

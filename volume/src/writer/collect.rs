@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use torus_blockstore::{BlockRef, ByteRange, PeerId, PoolError, Space};
-use torus_metadata::{Snapshot, Volume, VolumeFormat};
+use torus_metadata_core::{Snapshot, Volume, VolumeFormat};
 
 use super::copies::Frames;
 use super::event::Victim;

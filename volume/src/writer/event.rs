@@ -10,7 +10,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use torus_blockstore::VolumeId;
 use torus_blockstore::{BlockIndex, BlockRef, Epoch, INodeIndex, PeerId, ReplicationError};
-use torus_metadata::{Head, Revision, SnapshotId, Step, Volume, WriterRequest, WriterRequestId};
+use torus_metadata_core::{
+    Head, Revision, SnapshotId, Step, Volume, WriterRequest, WriterRequestId,
+};
 
 use super::Writer;
 use super::copies::{Frames, Original};

@@ -4,7 +4,7 @@
 //! parts of the map that are stored in the parent's INodes. When the head has no reference to the
 //! parent, the metadata is told that the parent is no longer needed.
 
-use torus_metadata::{Command, Refusal};
+use torus_metadata_core::{Command, Refusal};
 
 use super::{Event, Writer};
 use crate::Error;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{Command, Step, WriterRequest, WriterRequestId};
+use torus_metadata_core::{Command, Step, WriterRequest, WriterRequestId};
 
 use super::{Event, Writer};
 use crate::Error;

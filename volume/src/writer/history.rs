@@ -3,7 +3,7 @@
 //! A block of the kept log stays in the block table when its last page is overwritten. So each later map lists the log
 //! exactly, and nothing deletes it. To copy its live pages would free nothing, so garbage collection rests.
 
-use torus_metadata::{Clock, LogPosition, Snapshot, SnapshotId, Volume};
+use torus_metadata_core::{Clock, LogPosition, Snapshot, SnapshotId, Volume};
 
 use super::{Event, TICK, Writer};
 use crate::Error;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use torus_blockstore::{Complaint, PeerId};
-use torus_metadata::Meter;
+use torus_metadata_core::Meter;
 
 use crate::map::Map;
 

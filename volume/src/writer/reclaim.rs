@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use torus_blockstore::{BlockKind, BlockRef, INodeIndex, INodeRef, PeerId, VolumeId};
-use torus_metadata::{Compaction, Head, SnapshotId, Volume as Metadata};
+use torus_metadata_core::{Compaction, Head, SnapshotId, Volume as Metadata};
 
 use super::Reply;
 use super::reads::{Mark, Reads};

@@ -1,7 +1,7 @@
 //! Resizes a volume while it is in use.
 
 use tokio::sync::oneshot;
-use torus_metadata::{Command, Revision};
+use torus_metadata_core::{Command, Revision};
 
 use super::{Event, Writer};
 use crate::Error;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use torus_metadata::{
+use torus_metadata_core::{
     Command, Revision, Snapshot, Task, Volume, VolumeFormat, WriterRequest, WriterRequestId,
 };
 

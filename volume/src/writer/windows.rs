@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 use torus_blockstore::{BlockIndex, Epoch, PeerId, ReplicationError};
-use torus_metadata::{Head, LogPosition};
+use torus_metadata_core::{Head, LogPosition};
 
 use super::{Event, Writer};
 use crate::Error;

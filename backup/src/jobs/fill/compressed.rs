@@ -6,7 +6,7 @@
 use futures::{StreamExt, TryStreamExt, stream};
 use torus_base::RateLimit;
 use torus_blockstore::Epoch;
-use torus_metadata::{Feed, Volume, VolumeEdit};
+use torus_metadata_core::{Feed, Volume, VolumeEdit};
 use torus_volume::{Builder, Error, PAGE, Services};
 
 use super::check_size;

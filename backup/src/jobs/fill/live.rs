@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex};
-use torus_metadata::{Head, LogPosition, Snapshot, Volume};
+use torus_metadata_core::{Head, LogPosition, Snapshot, Volume};
 use torus_volume::{LoadError, Services, stored_pages};
 
 use crate::Job;

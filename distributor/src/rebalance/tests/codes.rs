@@ -1,7 +1,7 @@
 //! Blocks in pieces, on daemons: reads with failed peers and damaged pieces, and missed deletions.
 
 use torus_blockstore::{BlockSpec, ErasureCode, PoolError};
-use torus_metadata::{Coding, Feed, Transaction, Volume, VolumeEdit, VolumeSetting};
+use torus_metadata_core::{Coding, Feed, Transaction, Volume, VolumeEdit, VolumeSetting};
 
 use super::*;
 use crate::erasure::cut;

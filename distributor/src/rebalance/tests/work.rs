@@ -108,7 +108,7 @@ async fn a_copy_that_arrives_during_a_pass_does_not_count_as_missing() {
 async fn a_missing_seal_counts_only_when_the_writer_is_gone() {
     let cluster = hundred_blocks().await;
     let (session, _) = open_window(&cluster, 2, &[]).await;
-    let is_open = |volume: &torus_metadata::Volume| (!volume.windows.is_empty()).then_some(());
+    let is_open = |volume: &torus_metadata_core::Volume| (!volume.windows.is_empty()).then_some(());
     cluster.view.wait_for(|known| known.volume(volume(1), is_open).flatten()).await;
     let (_, _rebalancer) = start(&cluster, Lack::Seal).await;
     let count = || cluster.nodes[0].server.keeper().progress().redundancy;
@@ -133,7 +133,7 @@ async fn moves_that_wait_for_a_low_rate_go_on_when_it_is_raised() {
     cluster.create_volume(1, None).await;
     store_blocks(&cluster, 10).await;
     let limit = |rebuild_rate| {
-        cluster.metadata.execute(Command::SetHealing(torus_metadata::Healing {
+        cluster.metadata.execute(Command::SetHealing(torus_metadata_core::Healing {
             rebuild_rate,
             ..Default::default()
         }))

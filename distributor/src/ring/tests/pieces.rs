@@ -1,7 +1,7 @@
 //! The places of pieces.
 
 use torus_blockstore::ErasureCode;
-use torus_metadata::{Candidates, Coding};
+use torus_metadata_core::{Candidates, Coding};
 
 use super::*;
 

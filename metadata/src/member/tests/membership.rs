@@ -71,7 +71,7 @@ async fn a_change_of_the_voters_is_over_only_when_it_is_committed() {
     wait_for_voters(&admin, 1).await;
     for joint in [true, false] {
         daemon.member.core.replica.update(|machine| {
-            let members = machine.state.group.members.clone();
+            let members = machine.state.group().members.clone();
             machine.set_members(members, joint);
         });
         assert_eq!(admin.status().await.unwrap().joint, joint);

@@ -136,8 +136,8 @@ impl From<Error> for AdminError {
             Error::Unavailable { tried, source } => Self::Unavailable { tried, source },
             Error::NoSpace { address } => Self::Unavailable { tried: address, source: None },
             Error::Forbidden { why } => Self::Forbidden { why },
-            Error::Compacted { .. } => Self::Protocol { what: "a message" },
             Error::Protocol { what } => Self::Protocol { what },
+            _ => Self::Protocol { what: "a message" },
         }
     }
 }

@@ -2,9 +2,10 @@
 
 use torus_blockstore::VolumeId;
 use torus_dial::{Access, Caller, Role, User};
+use torus_metadata_core::access::controls;
 use uuid::Uuid;
 
-use super::{controls, limited};
+use super::limited;
 use crate::model::{Answer, Applied, Event, Outcome, ProtectedKey, Volume};
 use crate::rpc::Reply;
 use crate::service::WatchItem;

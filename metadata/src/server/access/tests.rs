@@ -1,16 +1,19 @@
 //! Who may do what.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use expect_test::expect;
-use torus_blockstore::Epoch;
-use torus_dial::Name;
+use torus_blockstore::{Epoch, VolumeId};
+use torus_dial::{Duty, Name};
+use torus_metadata_core::access::with_stored_rights;
 
 use super::hide::hide;
 use super::*;
 use crate::fixtures;
 use crate::model::{
-    Answer, Event, FeatureLevel, IssuedCredentials, RequestId, SnapshotId, WriterRequestId,
+    Answer, Command, Event, FeatureLevel, IssuedCredentials, RequestId, SessionId, SnapshotId,
+    Task, Token, VolumeSetting, WriterRequestId,
 };
 use crate::rpc::Freshness;
 use crate::service::WatchItem;
@@ -24,7 +27,8 @@ fn caller(role: Role) -> Caller {
 
 /// With the volumes `disk` (1) and `logs` (2).
 fn state() -> State {
-    let mut state = State { level: FeatureLevel::OWN, ..State::default() };
+    let mut state = State::default();
+    state.raise_level(FeatureLevel::OWN);
     for command in [fixtures::init(), fixtures::create("disk"), fixtures::create("logs")] {
         state.apply(command).0.unwrap();
     }
@@ -226,7 +230,10 @@ fn revoked_credentials_are_good_for_nothing() {
 #[test]
 fn changes_are_described() {
     let state = state();
-    let describe = |command| describe(&state, &command, None).unwrap_or("-".to_owned());
+    let describe = |command| {
+        let entry = admit(&state, &caller(Role::Admin), &mut { command });
+        entry.map_or("-".to_owned(), |entry| entry.change)
+    };
     let lines = [
         describe(Command::DeleteVolume { volume: volume(1), force: true }),
         describe(Command::DeleteVolume { volume: volume(5), force: true }),
@@ -297,7 +304,7 @@ fn a_controller_has_only_the_volumes_of_its_name() {
     let Call::Execute(_, command, _) = call else { panic!("{call:?}") };
     state.apply(command).0.unwrap();
 
-    let tenancy = state.volumes[&volume(3)].tenancy.clone().unwrap();
+    let tenancy = state.find_volume(volume(3)).unwrap().tenancy.clone().unwrap();
     let evict = |id| Command::EvictWriter { volume: volume(id), epoch: Default::default() };
     let retire = |id| Command::RetireVolume { volume: volume(id), kept: [].into(), now_ms: 0 };
     let set = |id, setting| Command::ChangeVolume { volume: volume(id), settings: vec![setting] };

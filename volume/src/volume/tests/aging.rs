@@ -1,6 +1,6 @@
 //! Tests volumes with long histories: compaction, forwardings, sweeps and scans.
 
-use torus_metadata::VolumeFormat;
+use torus_metadata_core::VolumeFormat;
 
 use super::*;
 use crate::{Compactor, Surveys, changes, open_snapshot, restore, sweep_closed};

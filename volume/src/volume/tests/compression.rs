@@ -1,6 +1,6 @@
 //! Tests compressed volumes: their space, their garbage, and what crashes and copies do to their records.
 
-use torus_metadata::{VolumeFormat, VolumeSetting};
+use torus_metadata_core::{VolumeFormat, VolumeSetting};
 
 use super::*;
 use crate::compression::tests::noisy;

@@ -1,6 +1,6 @@
 //! Tests snapshots of several volumes at once.
 
-use torus_metadata::{Task, WriterRequestId};
+use torus_metadata_core::{Task, WriterRequestId};
 
 use super::*;
 

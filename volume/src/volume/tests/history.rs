@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use torus_metadata::{Provision, Refusal, Shortening, Snapshot, SnapshotId, VolumeSetting};
+use torus_metadata_core::{Provision, Refusal, Shortening, Snapshot, SnapshotId, VolumeSetting};
 
 use super::*;
 use crate::{Traffic, replay, snapshot_usage, traffic, volume_usage};

@@ -2,7 +2,7 @@
 //! data, and peers that were given up must not keep a volume closed.
 
 use tokio::time::timeout;
-use torus_metadata::Peer;
+use torus_metadata_core::Peer;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests snapshots, clones and asks to a volume in use.
 
 use torus_blockstore::VolumeId;
-use torus_metadata::{Outcome, Refusal, SnapshotId, Task, WriterRequestId};
+use torus_metadata_core::{Outcome, Refusal, SnapshotId, Task, WriterRequestId};
 
 use super::*;
 use crate::{Change, changes, open_snapshot, restore};

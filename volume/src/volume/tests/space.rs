@@ -1,7 +1,7 @@
 //! Tests garbage collection, trims and a full cluster.
 
 use torus_blockstore::{BlockIndex, BlockPool, Epoch, INodeIndex, INodeRef, Seal};
-use torus_metadata::{Head, LogPosition, Outcome};
+use torus_metadata_core::{Head, LogPosition, Outcome};
 
 use super::*;
 use crate::extent::Location;

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use expect_test::{Expect, expect};
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, VolumeId};
-use torus_metadata::LogPosition;
+use torus_metadata_core::LogPosition;
 
 use super::*;
 use crate::moment::is_before;

@@ -1,0 +1,155 @@
+//! The rights of users, as the metadata knows them. The data protocol asks [`ConnectedUser`].
+
+mod commands;
+mod describe;
+mod privilege;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tonic::Status;
+use torus_blockstore::VolumeId;
+use torus_dial::{Access, Caller, Duty, Quota, User};
+use uuid::Uuid;
+
+pub use self::commands::{admit, may_execute};
+pub use self::privilege::Privilege;
+use crate::clock::now_ms;
+use crate::model::{Tenancy, Volume};
+use crate::replica::Replica;
+use crate::state::State;
+
+/// Knows whose credentials were revoked.
+#[derive(Clone)]
+pub struct Users(Arc<Replica>);
+
+/// A user with a connection, and the ID of the credentials. They may be revoked meanwhile.
+pub struct ConnectedUser {
+    credentials: Arc<(Uuid, User)>,
+    users: Users,
+    /// The last revision at which the credentials were not revoked.
+    valid_at: AtomicU64,
+}
+
+impl Users {
+    pub fn new(replica: Arc<Replica>) -> Self {
+        Self(replica)
+    }
+
+    /// Whether credentials are known, and neither revoked nor expired.
+    pub fn are_valid(&self, id: Uuid) -> bool {
+        self.owner(id).is_some()
+    }
+
+    /// The user of [valid](Self::are_valid) credentials.
+    pub fn owner(&self, id: Uuid) -> Option<User> {
+        let state = &self.0.read().state;
+        let valid =
+            state.find_credentials(id).filter(|it| !it.is_revoked && it.expires_ms > now_ms());
+        valid.map(|it| it.user.clone())
+    }
+
+    /// Fails if the user with these credentials lacks a privilege. All services of a daemon ask here.
+    pub fn check(&self, id: Uuid, user: &User, needs: Privilege) -> Result<(), Forbidden> {
+        check_user(&self.0.read().state, id, user, needs)
+    }
+
+    /// A user who has connected with these credentials.
+    pub fn connected(&self, credentials: Arc<(Uuid, User)>) -> ConnectedUser {
+        ConnectedUser { credentials, users: self.clone(), valid_at: AtomicU64::new(u64::MAX) }
+    }
+}
+
+impl ConnectedUser {
+    /// Whether the credentials were revoked, as far as this member knows.
+    pub fn is_revoked(&self) -> bool {
+        let state = &self.users.0.read().state;
+        let revision = state.revision().0;
+        // This is asked for every request.
+        if self.valid_at.load(Ordering::Relaxed) == revision {
+            return false;
+        }
+        let is_revoked = is_revoked(state, self.credentials.0);
+        if !is_revoked {
+            self.valid_at.store(revision, Ordering::Relaxed);
+        }
+        is_revoked
+    }
+
+    /// Whether the user may use a volume.
+    pub fn may(&self, volume: VolumeId, access: Access) -> bool {
+        let (id, user) = &*self.credentials;
+        user.may(volume.get(), access) || {
+            let state = &self.users.0.read().state;
+            let controls = |user| state.volumes.get(&volume).is_some_and(|it| controls(user, it));
+            with_more_rights(state, *id)
+                .is_some_and(|it| it.has_created(volume.get()) || controls(it))
+        }
+    }
+
+    /// The user's part in a CSI driver. `None` if the credentials were revoked.
+    pub fn duty(&self) -> Option<Duty> {
+        let state = &self.users.0.read().state;
+        state.find_credentials(self.credentials.0).filter(|it| !it.is_revoked)?.user.duty
+    }
+
+    /// Whether there are volumes that the user may not use.
+    pub fn is_limited(&self) -> bool {
+        !Privilege::VolumeOperator.is_held_by(&self.credentials.1)
+    }
+}
+
+/// Why a user may not do something.
+#[derive(Debug, thiserror::Error)]
+pub enum Forbidden {
+    #[error("the credentials of {user} were revoked")]
+    Revoked { user: String },
+    #[error("{user} may not do this; ask an admin of the cluster")]
+    NotAllowed { user: String },
+}
+
+impl From<Forbidden> for Status {
+    fn from(forbidden: Forbidden) -> Self {
+        Self::permission_denied(forbidden.to_string())
+    }
+}
+
+/// The caller with its quota, its duty and the volumes that it has created. Its certificate has none of these.
+pub fn with_stored_rights(state: &State, caller: &Caller) -> Caller {
+    let known = caller.user.as_deref().and_then(|(id, _)| {
+        let mut user = with_more_rights(state, *id)?.clone();
+        if user.duty == Some(Duty::Controller) {
+            let own = state.volumes.values().filter(|volume| controls(&user, volume));
+            user.quota = Some(Quota { max_size: 0, created: own.map(|it| it.id.get()).collect() });
+        }
+        Some((*id, user))
+    });
+    Caller { user: known.map(Arc::new).or_else(|| caller.user.clone()), ..*caller }
+}
+
+fn with_more_rights(state: &State, id: Uuid) -> Option<&User> {
+    let user = state.find_credentials(id).map(|known| &known.user);
+    user.filter(|user| user.quota.is_some() || user.duty.is_some())
+}
+
+/// Whether the user is a controller that the volume belongs to.
+pub fn controls(user: &User, volume: &Volume) -> bool {
+    let is_named = |tenancy: &Tenancy| tenancy.controller == user.name;
+    user.duty == Some(Duty::Controller) && volume.tenancy.as_ref().is_some_and(is_named)
+}
+
+/// Fails if the credentials were revoked, or the user lacks the privilege.
+pub fn check_user(state: &State, id: Uuid, user: &User, needs: Privilege) -> Result<(), Forbidden> {
+    if is_revoked(state, id) {
+        return Err(Forbidden::Revoked { user: user.to_string() });
+    }
+    if needs.is_held_by(user) { Ok(()) } else { Err(forbidden(user)) }
+}
+
+pub fn forbidden(user: &User) -> Forbidden {
+    Forbidden::NotAllowed { user: user.to_string() }
+}
+
+fn is_revoked(state: &State, id: Uuid) -> bool {
+    state.find_credentials(id).is_some_and(|known| known.is_revoked)
+}
