@@ -296,11 +296,11 @@ fuzz:
 
 package: build
 	@tests/setup package
-	@packaging/build $(CARGO_TARGET_DIR)/package $(PROFILE)
+	@.ci/once package packaging/build $(CARGO_TARGET_DIR)/package $(PROFILE)
 
 image: build
 	@tests/setup image
-	@packaging/kubernetes/image $(CARGO_TARGET_DIR)/package
+	@.ci/once image packaging/kubernetes/image $(CARGO_TARGET_DIR)/package
 
 test-package: package
 	@tests/setup test-package

@@ -24,7 +24,7 @@ trap '[ -z "$running" ] || { kill "$running" && wait "$running"; } || true; exit
 tested() {
   local commit changes
   commit=$(git rev-parse --short=8 HEAD 2>/dev/null) || { echo unknown && return; }
-  changes=$(git diff --binary HEAD && git ls-files -z --others --exclude-standard | xargs -0r cksum)
+  changes=$(uncommitted)
   echo "$commit${changes:++$(sha256sum <<<"$changes" | head -c 4)}"
 }
 

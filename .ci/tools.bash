@@ -23,3 +23,6 @@ have() { # PROGRAM PACKAGE=VERSION
 need() { # PROGRAM PACKAGE=VERSION WHAT-IT-CHECKS
   have "$1" "$2" || cannot_run "$3 were not checked; install micromamba or $1"
 }
+
+# Prints what differs from the last commit.
+uncommitted() { git diff --binary HEAD && git ls-files -z --others --exclude-standard | xargs -0r cksum; }
