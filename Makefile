@@ -71,7 +71,7 @@ check: lint
 
 test-quick: build
 	@tests/setup test
-	@tests/scripts/quick
+	@tests/scripts/quick $(if $(SHORT),--short)
 
 test-repeat: build
 	@tests/setup test
