@@ -73,9 +73,12 @@ test-quick: build
 	@tests/setup test
 	@tests/scripts/quick $(if $(SHORT),--short)
 
+# With SHARE=K/N, some targets run only the Kth of N parts of their cases. $(call SHARE_OF,WORDS) picks those of that part.
+SHARE_OF = $(or $(shell printf '%s\n' $(1) | sed -n '$(subst /,~,$(SHARE))p'),$(error SHARE=$(SHARE) selects nothing))
+
 test-repeat: build
 	@tests/setup test
-	@tests/scripts/repeat $(or $(RUNS),5) $(if $(HAS_ROOT),--run-ignored all) $(TESTS)
+	@tests/scripts/repeat $(or $(RUNS),5) $(if $(HAS_ROOT),--run-ignored all) $(addprefix --partition hash:,$(SHARE)) $(TESTS)
 
 test-hosts: build
 	@tests/setup test root
@@ -87,7 +90,7 @@ test-docs: package
 
 test-fresh:
 	@tests/setup test-fresh
-	@tests/scripts/fresh $(SUITES)
+	@tests/scripts/fresh $(if $(SHARE),$(call SHARE_OF,$(or $(SUITES),trixie bookworm)),$(SUITES))
 
 test-kernel: build
 	@tests/setup test-kernel
@@ -153,7 +156,7 @@ ifeq ($(SHORT)$(OLD),)
 endif
 
 POWER_OPTIONS = --from $(FROM) $(if $(SHORT),--short) $(addprefix --scenario ,$(SCENARIO)) $(addprefix --rounds ,$(ROUNDS)) \
-	$(addprefix --file-system ,$(FS))
+	$(addprefix --percent ,$(PERCENT)) $(addprefix --file-system ,$(FS))
 
 test-power: build
 	@tests/setup test-power git $(if $(filter btrfs,$(FS)),test-power-btrfs)
@@ -184,7 +187,7 @@ test-kubernetes: test-csi image
 
 test-kubernetes-suite: image
 	@tests/setup test-csi test-kubernetes
-	@tests/kubernetes/external '$(TESTS)'
+	@tests/kubernetes/external '$(TESTS)' $(SHARE)
 
 test-kubernetes-nfs: image
 	@tests/setup test-csi test-kernel test-kubernetes $@
@@ -275,9 +278,13 @@ simulate-history:
 	@tests/setup build
 	$(call RUN,simulate) --from $$((2000000000 + $(FROM))) $(if $(MINUTES),--minutes $(MINUTES),--seeds 10000)
 
+PLANTED = $(shell sed -n 's/.* => "\(M[0-9]*\)",$$/\1/p' tests/simulation/volumes/src/mutation.rs)
+
 simulate-selftest:
 	@tests/setup build
-	$(call RUN,simulate,--features torus-simulate/planted) --mutate all --seeds 10000
+	for bug in $(if $(SHARE),$(call SHARE_OF,$(PLANTED)),all); do \
+		$(call RUN,simulate,--features torus-simulate/planted) --mutate $$bug --seeds 10000 || exit; \
+	done
 
 simulate-metadata-selftest:
 	@tests/setup build

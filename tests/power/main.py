@@ -1,6 +1,7 @@
 """Cuts the power under the real programs. docs/internals/simulation.md describes the scenarios."""
 
 import argparse
+import math
 import multiprocessing
 import os
 import shutil
@@ -44,6 +45,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--scenario", action="append", choices=SCENARIOS, help="run only these")
     parser.add_argument("--short", action="store_true", help="run the few rounds that each merge needs")
     parser.add_argument("--rounds", type=int, help="run so many rounds of each scenario")
+    parser.add_argument("--percent", type=int, default=100, help="run this part of the rounds, rounded up")
     parser.add_argument("--from", dest="seed", type=int, default=1, help="the first seed")
     parser.add_argument("--file-system", choices=MKFS, help="by default, each seed chooses ext4 or xfs")
     parser.add_argument("--old", type=Path, help="the folder of the programs that are upgraded")
@@ -85,6 +87,7 @@ def main() -> None:
     for name in arguments.scenario or SCENARIOS:
         scenario = SCENARIOS[name]
         total = arguments.rounds or (scenario.short_rounds if arguments.short else scenario.long_rounds)
+        total = math.ceil(total * arguments.percent / 100)
         for seed, done in enumerate(range(0, total, scenario.rounds_per_seed), arguments.seed):
             rounds = min(scenario.rounds_per_seed, total - done)
             logs = work / "logs" / f"{name}-{seed}"
