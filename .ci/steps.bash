@@ -4,7 +4,7 @@
 . .ci/tools.bash
 exec </dev/null
 # Only tiers.txt may shorten a target.
-unset MAKEFLAGS SHORT SEED SUITES RUNS SCENARIO ROUNDS
+unset MAKEFLAGS SHORT SEED SUITES RUNS SCENARIO ROUNDS SHARE PERCENT CLONES
 results=$CARGO_TARGET_DIR/tiers/${tier:?}
 mkdir -p "$results"
 

@@ -98,7 +98,7 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring
       - run: >-
           sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$HOME/micromamba-bin"
-          CARGO_TARGET_DIR=/var/tmp/torus-target make release-check ONLY=${{ matrix.target }}
+          CARGO_TARGET_DIR=/var/tmp/torus-target make release-check FULL=1 ONLY=${{ matrix.target }}
       - if: failure()
         run: cat /var/tmp/torus-target/tiers/release/*.log
 
