@@ -58,12 +58,12 @@ impl ErasureCode {
         (0..self.data + self.parity).map(move |number| Piece { code: self, number })
     }
 
-    /// Whether a block of this length is coded. The copies of shorter ones share slots, and take less space than pieces.
+    /// Whether a block of this length is coded. Shorter ones share slots, so their copies are smaller than pieces.
     pub fn applies_to(length: u32, block_size: u32) -> bool {
         length > block_size / 8
     }
 
-    /// Whether its pieces take less space than so many copies.
+    /// Whether the pieces of a block take less space than `copies` full copies.
     pub fn is_smaller_than(self, copies: usize) -> bool {
         self.width() < copies * self.data()
     }
@@ -100,7 +100,7 @@ impl Piece {
         self.number.into()
     }
 
-    /// The field `kind` of its name.
+    /// The value of the field `kind` in the name of the piece.
     pub(crate) fn encode(self) -> u64 {
         u32::from_le_bytes([2, self.code.data << 4 | self.code.parity, self.number, 0]).into()
     }

@@ -12,13 +12,13 @@ use strum::IntoEnumIterator;
 use crate::data_file::Source;
 use crate::{DataFile, Error, FenceTable, Inode, PeerIdentity, spare};
 
-/// Looks after the files of a data directory. Its calls block the thread.
+/// Detects and restores lost files of a data directory. Its methods do blocking I/O.
 pub struct Custodian {
     identity: Arc<PeerIdentity>,
     fences: OnceLock<Arc<FenceTable>>,
     /// Set when the file system has refused a hard link.
     lacks_links: OnceLock<()>,
-    /// The tables that the store has open.
+    /// The inodes of the tables that the store has open.
     tables: Mutex<BTreeMap<DataFile, Inode>>,
 }
 
@@ -36,7 +36,7 @@ impl Custodian {
         &self.identity
     }
 
-    /// Also looks after the files of the store, which is open now.
+    /// Starts to check the files of the store too. Called once the store is open.
     pub fn add_store(&self, fences: Arc<FenceTable>) {
         assert!(self.fences.set(fences).is_ok(), "a store is opened once");
     }
@@ -55,7 +55,7 @@ impl Custodian {
         match file.source() {
             Source::Memory => self.identity.write_again(file)?,
             Source::Spare(spare) => spare::link(&self.identity, spare, file)?,
-            // A new table has no spare yet, so this is no news.
+            // A new table has no spare yet, so this case needs no warning.
             Source::Table(table) => return self.add_spare(table, file),
             Source::FenceTable => self.fences.get().map_or(Ok(()), |fences| fences.store())?,
             Source::Unneeded | Source::Nowhere => unreachable!("{file:?} is never restored"),
@@ -65,7 +65,7 @@ impl Custodian {
         Ok(())
     }
 
-    /// Gives the fences the name that versions before feature level 11 do not know.
+    /// Renames the fence file to the name that versions before feature level 11 do not know.
     pub fn rename_fences(&self) -> Result<(), Error> {
         let Some(fences) = self.fences.get() else { return Ok(()) };
         match self.identity.is_in_place()? {
@@ -93,8 +93,8 @@ impl Custodian {
         })
     }
 
-    /// Whether its own name and that of its spare lead to the table that the store has open. That is the one which was
-    /// seen first: another file may take one of the names later.
+    /// Whether the table's name and its spare's name each refer to the file that the store has open. The open file is
+    /// taken to be the inode that was seen first, because another file may take one of the names later.
     fn names_of(&self, table: DataFile, spare: DataFile) -> Result<[bool; 2], Error> {
         let found = [self.identity.inode(table)?, self.identity.inode(spare)?];
         // If there is a spare, it was linked to the table when the store was opened.

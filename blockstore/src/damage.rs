@@ -8,7 +8,7 @@ const FILE: SmallFile<Vec<BlockRef>> = SmallFile::new(b"TORUSDMG", 1);
 /// Largest file that is read, in bytes.
 const LIMIT: usize = 1 << 30;
 
-/// None if there is no intact file. Then the scrub finds them again.
+/// Loads the names of the damaged parts. Empty if there is no intact file; the scrub then finds them again.
 pub(crate) fn load(identity: &PeerIdentity) -> Vec<BlockRef> {
     let path = identity.path(DataFile::Damaged);
     let bytes = read_file(&**identity.disk(), &path, LIMIT);

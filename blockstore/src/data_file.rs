@@ -1,7 +1,7 @@
 //! The files of a data directory, except those in `metadata/`, and what takes the place of each when it is lost.
 //!
-//! A running daemon writes a lost file again from its [`Source`]; see [`Custodian`](crate::Custodian). The comment of each
-//! file says what a starting daemon does without it. No new name may match the patterns of log cleaners.
+//! A running daemon writes a lost file again from its [`Source`]; see [`Custodian`](crate::Custodian). The comment of
+//! each file says what happens if it is missing at startup. No new name may match the patterns of log cleaners.
 
 use std::path::{Path, PathBuf};
 
@@ -12,37 +12,37 @@ pub(crate) const BLOCK_DIR: &str = "block";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::EnumIter)]
 #[non_exhaustive]
 pub enum DataFile {
-    /// The superblock names the peer too. So does the metadata of a daemon that only votes.
+    /// The peer ID is restored from the superblock or, on a daemon that only votes, from the metadata.
     Peer,
-    /// The metadata names the cluster too.
+    /// The cluster ID is restored from the metadata.
     Cluster,
-    /// The daemon ends, and asks for the copy of another peer.
+    /// The daemon exits, and asks for a copy of the file from another peer.
     Authority,
-    /// It is needed only for the first joins, and `torusctl token create` makes another.
+    /// The token is needed only for the first joins, and `torusctl token create` makes another.
     JoinToken,
-    /// The scrub begins anew.
+    /// The scrub starts over.
     Scrub,
     /// The scrub finds the damaged copies again.
     Damaged,
     /// The blocks are lost, so the store has failed.
     Data,
-    /// The three tables get their names back from their spares, and the spares from the tables.
+    /// Each of the three tables is restored from its spare (a hard link), and each spare from its table.
     Map,
     Seals,
     Pieces,
     SpareMap,
     SpareSeals,
     SparePieces,
-    /// It follows from the lengths of the other files.
+    /// The superblock is rebuilt from the lengths of the other files.
     Superblock,
-    /// The store counts as one from the past, and catches up.
+    /// The store is treated as having gone back in time, and catches up.
     Stamp,
-    /// Either of these two counts.
+    /// A marker file and its spare. Either one is enough.
     LostNames,
     SpareLostNames,
-    /// The metadata has the epoch of each volume.
+    /// The epoch of each volume is restored from the metadata.
     Fences,
-    /// The same file, under the name that it has until no daemon can go back to a version before feature level 11.
+    /// The fence file's old name, used until no daemon can be downgraded to a version before feature level 11.
     FormerFences,
 }
 
@@ -58,12 +58,12 @@ pub(crate) enum Source {
     FenceTable,
     /// Nothing needs the file.
     Unneeded,
-    /// The store fails.
+    /// The content cannot be restored, so the store fails.
     Nowhere,
 }
 
 impl DataFile {
-    /// Its folder in the data directory, its name, and its source.
+    /// The file's subdirectory in the data directory, its name, and its source.
     const fn row(self) -> (Option<&'static str>, &'static str, Source) {
         const STORE: Option<&str> = Some(BLOCK_DIR);
         match self {
@@ -89,7 +89,7 @@ impl DataFile {
         }
     }
 
-    /// Its path in the data directory `dir`.
+    /// The path of the file in the data directory `dir`.
     pub fn path(self, dir: &Path) -> PathBuf {
         self.row().0.map_or_else(|| dir.to_owned(), |folder| dir.join(folder)).join(self.name())
     }

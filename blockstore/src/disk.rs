@@ -43,13 +43,13 @@ pub trait Disk: Send + Sync + 'static {
     /// Renames a file or directory within its directory. Replaces an existing file.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives a file a further name in its directory. Fails if that exists, and with
-    /// [`Unsupported`](io::ErrorKind::Unsupported) if the file system has no hard links.
+    /// Creates the hard link `name` to a file in the same directory. Fails if `name` exists, and
+    /// with [`Unsupported`](io::ErrorKind::Unsupported) if the file system has no hard links.
     fn link(&self, _file: &Path, _name: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Which file or directory has this name. `None` if there is none, or if the file system cannot tell.
+    /// The inode at a path. `None` if the path does not exist, or if the file system cannot tell.
     fn inode(&self, _: &Path) -> io::Result<Option<Inode>> {
         Ok(None)
     }
@@ -98,7 +98,7 @@ pub trait DiskFile: Send + Sync {
     /// Starts to read a range into the page cache. It is only a hint.
     fn prefetch(&self, _: Range<u64>) {}
 
-    /// Keeps the kernel from reading more than is asked for. It is only a hint.
+    /// Disables the kernel's read-ahead for this file. It is only a hint.
     fn disable_read_ahead(&self) {}
 
     /// Like [`read_at`](Self::read_at), but returns what the disk has, whatever is cached. The range must
@@ -114,7 +114,7 @@ pub trait DiskFile: Send + Sync {
         self.write_at(offset, data)
     }
 
-    /// The same with `zeros` after the data. If they complete its last page, that bypasses the cache too.
+    /// A direct write with `zeros` zero bytes after the data. If they fill its last page, that bypasses the cache too.
     fn write_direct_padded_at(&self, offset: u64, data: &[u8], zeros: usize) -> io::Result<()> {
         self.write_direct_at(offset, &[data, &vec![0; zeros]].concat())
     }

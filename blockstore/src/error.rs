@@ -149,7 +149,7 @@ impl Error {
         }
     }
 
-    /// Whether the disk or its content is damaged, rather than how it is used.
+    /// Whether the error is caused by the disk or by damaged content, rather than by how the store is used.
     pub fn is_of_disk(&self) -> bool {
         match self {
             Self::Io { source, .. } => {

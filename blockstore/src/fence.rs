@@ -68,9 +68,9 @@ struct VolumeFence {
 
 /// The durable part of the table.
 struct Log {
-    /// `None` for a table in memory.
+    /// The disk and the path of the file. `None` for a table in memory.
     place: Option<(Arc<dyn Disk>, PathBuf)>,
-    /// `None` also while the table is incomplete.
+    /// The open file. `None` for a table in memory, and while the table is incomplete.
     file: Option<Box<dyn DiskFile>>,
     records: u64,
     poisoned: bool,
@@ -98,7 +98,7 @@ impl FenceTable {
         let table = Self::at(Some((Arc::clone(disk), path.clone())));
         let read = match names {
             [false, false] => Err(Error::missing(path)),
-            // Somebody has put one back, and either may be out of date.
+            // An old file was put back beside the current one, and either may be out of date.
             [true, true] => Err(Error::Damaged { path, what: "there is a second file of fences" }),
             _ => read_file(&**disk, &path, LIMIT).and_then(|bytes| decode(&path, &bytes)),
         };
@@ -126,12 +126,12 @@ impl FenceTable {
         Self { fences: Mutex::default(), admission_ended: Condvar::new(), log: Mutex::new(log) }
     }
 
-    /// `false` until a table whose file was lost has [learnt](Self::learn) all epochs, and was [stored](Self::store).
+    /// Whether the table is complete. One that lost its file must first [learn](Self::learn) all epochs and be stored.
     pub fn is_complete(&self) -> bool {
         self.log.lock().check_complete().is_ok()
     }
 
-    /// Gives an incomplete table an epoch that it may have had. It does no I/O.
+    /// Adds an epoch that the lost file may have held to an incomplete table. Does no I/O.
     pub fn learn(&self, volume: VolumeId, epoch: Epoch) {
         let mut fences = self.fences.lock();
         let fence = fences.entry(volume).or_default();
@@ -149,7 +149,7 @@ impl FenceTable {
         log.replace(&epochs)
     }
 
-    /// Gives the file another name in its directory. It keeps its name while it is lost.
+    /// Renames the file within its directory. Does nothing while the file is lost.
     pub(crate) fn rename(&self, to: PathBuf) -> Result<(), Error> {
         let log = &mut *self.log.lock();
         let (Some((disk, path)), Some(_)) = (&mut log.place, &log.file) else { return Ok(()) };
@@ -162,7 +162,7 @@ impl FenceTable {
         Ok(())
     }
 
-    /// Whether the table is complete, and its file is `name` but was deleted, or cut short as a log cleaner does.
+    /// Whether the file of a complete table has the path `name` and was deleted or truncated, e.g. by a log cleaner.
     pub(crate) fn has_lost(&self, name: &Path) -> Result<bool, Error> {
         let log = self.log.lock();
         let (Some((disk, path)), Some(file)) = (&log.place, &log.file) else { return Ok(false) };
@@ -172,7 +172,7 @@ impl FenceTable {
         if length_of(&**disk, path)?.unwrap_or(0) < (log.records + 1) * LEN as u64 {
             return Ok(true);
         }
-        // A record that is written after the cut extends the file with zeros.
+        // A record that is written after a truncation extends the file with zeros.
         let mut header = [0; LEN];
         file.read_at(0, &mut header).map_err(Error::io("read", path))?;
         Ok(header == [0; LEN] || !file.is_linked().map_err(Error::io("access", path))?)
@@ -268,7 +268,7 @@ impl Log {
         }
     }
 
-    /// Goes on in a new file with these epochs.
+    /// Replaces the file with a new one that holds `epochs`.
     fn replace(&mut self, epochs: &BTreeMap<VolumeId, Epoch>) -> Result<(), Error> {
         let Some((disk, path)) = &self.place else { return Ok(()) };
         let (temporary, dir) = (temporary_path(path), path.parent().unwrap_or(Path::new(".")));
@@ -277,7 +277,7 @@ impl Log {
         let file = disk.open(&temporary).map_err(Error::io("open", &temporary))?;
         disk.rename(&temporary, path).map_err(Error::io("rename", &temporary))?;
         (self.file, self.records) = (Some(file), epochs.len() as u64);
-        // After a crash, the name could lead to the old file.
+        // Until the directory is synced, a crash could bring back the old file.
         let synced = disk.sync_dir(dir);
         self.poisoned = synced.is_err();
         synced.map_err(Error::io("sync", dir))

@@ -27,9 +27,9 @@ pub struct PeerIdentity {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     peer: PeerId,
-    /// That of the directory that was locked.
+    /// The inode of the locked directory.
     inode: Option<Inode>,
-    /// The content of the small files. It is locked while one of them is written.
+    /// The content of the small files. The mutex is held while one of them is written.
     contents: Mutex<BTreeMap<DataFile, Vec<u8>>>,
     _lock: Box<dyn Send + Sync>,
 }
@@ -45,7 +45,7 @@ impl PeerIdentity {
         })
     }
 
-    /// Locks a data directory that has lost all files that name its peer, and that is `known` from elsewhere.
+    /// Locks a data directory that has lost all files with its peer ID, and gives it the ID `known`.
     pub fn restore(disk: Arc<dyn Disk>, dir: &Path, known: PeerId) -> Result<Self, Error> {
         Self::open_or(disk, dir, |_| Ok(known))
     }
@@ -73,12 +73,11 @@ impl PeerIdentity {
         Ok(Self { disk, dir: dir.to_owned(), peer, inode, contents, _lock: lock })
     }
 
-    /// The peer whose data directory this is. It is not locked, so its daemon may be running.
+    /// Reads the peer ID of a data directory without locking it, so its daemon may be running.
     pub fn peer_in(disk: &dyn Disk, dir: &Path) -> Result<PeerId, Error> {
         PEER.read(disk, &DataFile::Peer.path(dir)).map(PeerId::decode)
     }
 
-    /// The ID of the peer.
     pub fn peer(&self) -> PeerId {
         self.peer
     }
@@ -88,7 +87,7 @@ impl PeerIdentity {
         &self.dir
     }
 
-    /// The path of one of its files.
+    /// The path of a file in the data directory.
     pub fn path(&self, file: DataFile) -> PathBuf {
         file.path(&self.dir)
     }
@@ -130,7 +129,7 @@ impl PeerIdentity {
         self.is_in_place()?.then_some(()).ok_or_else(|| Error::deleted(self.dir.clone()))
     }
 
-    /// Whether its path still leads to the directory that was locked.
+    /// Whether the path of the data directory still refers to the directory that was locked.
     pub(crate) fn is_in_place(&self) -> Result<bool, Error> {
         let found = self.disk.inode(&self.dir).map_err(Error::io("access", &self.dir))?;
         Ok(found == self.inode)
@@ -164,7 +163,7 @@ impl PeerIdentity {
         self.write_with(file, content, replace_file)
     }
 
-    /// The same with another way of writing.
+    /// Like [`replace`](Self::replace), but writes the file with `write`.
     pub(crate) fn write_with(
         &self,
         file: DataFile,
@@ -178,14 +177,14 @@ impl PeerIdentity {
         Ok(())
     }
 
-    /// Whether a small file is missing or empty. Other content is left alone: an older stamp must stay, as it shows that
-    /// somebody has put back older files.
+    /// Whether a remembered small file is missing or empty. Other content is left alone: an older
+    /// stamp must stay, because it shows that older files were restored.
     pub(crate) fn has_lost(&self, file: DataFile) -> Result<bool, Error> {
         let is_known = self.contents.lock().contains_key(&file);
         Ok(is_known && length_of(&*self.disk, &self.path(file))?.unwrap_or(0) == 0)
     }
 
-    /// Writes what it remembers of a small file.
+    /// Rewrites a small file from its remembered content.
     pub(crate) fn write_again(&self, file: DataFile) -> Result<(), Error> {
         let contents = self.contents.lock();
         contents.get(&file).map_or(Ok(()), |it| replace_file(&*self.disk, &self.path(file), it))

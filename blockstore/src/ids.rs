@@ -95,7 +95,7 @@ pub enum BlockKind {
     Data,
     /// A part of a checkpoint.
     INode,
-    /// A piece of the data block that has the same name otherwise.
+    /// A piece of the data block with the same volume, INode and index.
     Piece(Piece),
 }
 
@@ -238,12 +238,12 @@ impl Piece {
 }
 
 impl BlockRef {
-    /// Which piece this is the name of, if any.
+    /// The piece that this reference names. `None` for a whole block.
     pub fn piece(self) -> Option<Piece> {
         if let BlockKind::Piece(piece) = self.kind { Some(piece) } else { None }
     }
 
-    /// The block that this is a part of.
+    /// The block that this piece belongs to. For a whole block, the block itself.
     #[must_use]
     pub fn whole(self) -> Self {
         self.piece().map_or(self, |_| Self { kind: BlockKind::Data, ..self })

@@ -28,7 +28,7 @@ pub struct BlockSet {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LiveBlock {
     pub block: BlockRef,
-    /// Its sealed length.
+    /// The sealed length of the block.
     pub length: u32,
     /// CRC-32 (IEEE) of its content, if the spec has the crc layer.
     pub crc: Option<u32>,

@@ -20,7 +20,7 @@ pub struct ClassError {
 }
 
 impl DiskClass {
-    /// The words that stand for no class where users may name one.
+    /// The words with which users say "no class" in place of a class name.
     pub const NONE: [&str; 3] = ["any", "none", "off"];
 
     /// The class of a disk that does or does not rotate.
@@ -28,7 +28,7 @@ impl DiskClass {
         Self(if is_rotational { "hdd" } else { "ssd" }.to_owned())
     }
 
-    /// Whether it is `hdd`, or a name like `hdd-archive`.
+    /// Whether the class is `hdd`, or has a name like `hdd-archive`.
     pub fn is_slow(&self) -> bool {
         self.0.starts_with("hdd")
     }
@@ -56,7 +56,7 @@ impl fmt::Display for DiskClass {
 /// How a block is stored.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Layout {
-    /// `None`: on peers of any class.
+    /// The class of the peers that store the block. `None` allows any class.
     #[n(0)]
     pub class: Option<DiskClass>,
     #[n(1)]
@@ -64,7 +64,7 @@ pub struct Layout {
     /// The host that gets the first copy.
     #[n(2)]
     pub home: Option<String>,
-    /// `None`: each zone gets a copy, and any of them the rest.
+    /// How the copies are divided among zones. With `None`, each zone gets one and the rest may go to any zone.
     #[n(3)]
     pub split: Option<Split>,
 }
@@ -78,22 +78,22 @@ pub enum Split {
 }
 
 impl Layout {
-    /// Copies on peers of any class.
+    /// A layout with `copies` copies on peers of any class.
     pub fn anywhere(copies: u32) -> Self {
         Self::on(None, copies)
     }
 
-    /// Copies on peers of this class.
+    /// A layout with `copies` copies on peers of `class`.
     pub fn on(class: Option<DiskClass>, copies: u32) -> Self {
         Self { class, copies, home: None, split: None }
     }
 
-    /// The host that the block must not leave. A single copy elsewhere would make its volume fail with two hosts.
+    /// The home of a single copy, which must stay there: elsewhere, its volume would fail with either of two hosts.
     pub fn only_host(&self) -> Option<&str> {
         self.home.as_deref().filter(|_| self.copies == 1)
     }
 
-    /// Only what decides which peers may have copies, without the preferences among them.
+    /// The layout reduced to what decides which peers may hold copies, without the preferences among them.
     #[must_use]
     pub fn unordered(self) -> Self {
         Self { home: self.only_host().map(str::to_owned), split: None, ..self }

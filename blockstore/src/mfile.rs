@@ -88,13 +88,13 @@ struct StoreState {
 }
 
 impl Mfile {
-    /// The block size of the store in a data directory. `None` if there is no store yet, or if it does not
-    /// say.
+    /// The block size of the store in a data directory. `None` if there is no store yet, or if it
+    /// has lost its superblock.
     pub fn block_size_of(identity: &PeerIdentity) -> Result<Option<u32>, Error> {
         files::block_size_of(identity)
     }
 
-    /// Bytes for blocks of the store in a data directory. `None` if there is no store yet.
+    /// The capacity in bytes of the store in a data directory. `None` if there is no store yet.
     pub fn size_of(identity: &PeerIdentity) -> Result<Option<u64>, Error> {
         files::size_of(identity)
     }
@@ -123,7 +123,7 @@ impl Mfile {
         }
         let Content { mut index, may_hide_blocks } = recover(&files, &pieces)?;
         index.records_synced_lengths = files.format >= StoreFormat::SyncedLengths;
-        // The next slot belongs to any volume, and its readers may ask another peer.
+        // Read-ahead is useless: the next slot may belong to any volume, and its readers may use another peer.
         files.data.disable_read_ahead();
         Ok(Self {
             geometry: files.geometry,
@@ -261,7 +261,7 @@ fn padded(data: &[u8], zeros: u32) -> Cow<'_, [u8]> {
     padded.into()
 }
 
-/// Writes `data` and zeros after it. For much data, a second call costs less than a copy.
+/// Writes `data` followed by zeros. For large data, a second write costs less than copying it.
 fn write_padded(
     file: &dyn DiskFile,
     position: u64,
@@ -445,17 +445,17 @@ impl BlockStore for Mfile {
 
     fn check_files(&self) -> Result<(), Error> {
         let checked = files::check(&self.identity, &*self.data, self.pieces.is_open());
-        // An operator may copy the open file, which must go on fitting the others.
+        // An operator may rescue the open file by copying it, so it must stay consistent with the other files.
         self.lock().poisoned |= checked.as_ref().is_err_and(|error| error.lost_file().is_some());
         checked
     }
 
     fn check_reads(&self) -> Result<(), Error> {
-        /// So many slots must fail before the disk counts as unreadable.
+        /// The number of slots whose reads must fail before the disk counts as unreadable.
         const READ_CHECKS: u64 = 8;
-        // The file system knows that a slot which was never written is empty, and would not ask the disk.
+        // Only written slots are read: for the others, the file system returns zeros without reading the disk.
         let written = self.lock().index.written_slots();
-        // A few lost sectors may be all that a nearly empty store would try.
+        // In a nearly empty store, a few bad sectors could make all checks fail.
         if written < READ_CHECKS {
             return Ok(());
         }

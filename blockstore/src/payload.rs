@@ -89,7 +89,7 @@ impl From<Bytes> for Payload {
     }
 }
 
-/// The CRC-32 of some bytes and `length` bytes after them. Takes less time than the CRC-32 of a page.
+/// Combines the CRC-32 of some bytes with that of the `length` bytes after them. Faster than the CRC-32 of a page.
 pub fn joined_crc(first: u32, second: u32, length: usize) -> u32 {
     let mut crc = Hasher::new_with_initial(first);
     crc.combine(&Hasher::new_with_initial_len(second, length as u64));

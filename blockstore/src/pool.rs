@@ -19,11 +19,11 @@ pub struct Placement {
     pub ring: u64,
     /// Peers that did not answer or were full when the window was committed.
     pub excluded: Vec<PeerId>,
-    /// `None`: any class, and the number of copies that the volume was created with.
+    /// The layout of the blocks. `None` means any class, and the number of copies that the volume was created with.
     pub layout: Option<Layout>,
 }
 
-/// How far apart the copies of a block are. More is safer, in the order of the fields.
+/// How widely the copies of a block are spread. Greater is safer; the fields are compared in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Spread {
     /// The number of hosts with a copy.
@@ -38,9 +38,9 @@ pub struct Spread {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Protection {
     pub spread: Spread,
-    /// Whether writes may be acknowledged: with two copies of three or one of two, on as many hosts.
+    /// Whether writes may be acknowledged. That takes two of three copies or one of two, each on its own host.
     pub is_enough: bool,
-    /// Whether the excluded peers would add nothing.
+    /// Whether using the excluded peers would not improve the protection.
     pub is_complete: bool,
 }
 
@@ -62,7 +62,7 @@ pub struct Append {
     pub epoch: Epoch,
     /// The current length of the block.
     pub offset: u32,
-    /// Empty to sync earlier appends only.
+    /// The data to append. Empty to only sync earlier appends.
     pub data: Payload,
     /// Reply only after the content of the block up to the end of this append is durable.
     pub sync: bool,
@@ -92,7 +92,7 @@ pub enum PoolError {
     /// These peers may have the block, but do not answer. The others have no copy that can be read.
     #[error("{block} is unavailable: {} peers that may hold it do not answer", .silent.len())]
     Unavailable { block: BlockRef, silent: Vec<PeerId> },
-    /// Every peer has answered. These have a copy, but it cannot be read, or the caller avoids them.
+    /// Every peer has answered. `peers` have a copy, but it cannot be read, or the caller avoids them.
     #[error("no copy of {block} can be read")]
     Damaged { block: BlockRef, peers: Vec<PeerId> },
     /// The metadata service does not have this ring version, or does not answer.
@@ -123,29 +123,29 @@ pub struct ByteRange {
 /// watermarks: *nearly full* and *full*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// What can be written until the cluster is full. At 0, writers reject new data: the reserves of
-    /// the peers are for accepted writes, checkpoints and garbage collection. `u64::MAX` while the
-    /// usage of the peers is unknown.
+    /// The bytes that can be written until the cluster is full. At 0, writers reject new data: the
+    /// reserves of the peers are for accepted writes, checkpoints and garbage collection.
+    /// `u64::MAX` while the usage of the peers is unknown.
     pub free: u64,
     /// The cluster is nearly full while less than this is free. Then writers collect more garbage.
     pub wanted: u64,
-    /// What the log can still take: the free space, and the reserves except for their part for checkpoints.
+    /// The bytes that the log can still take: the free space, and the reserves except for their part for checkpoints.
     pub for_log: u64,
 }
 
-/// Why a client does without a peer.
+/// Why a client avoids a peer.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, minicbor::Encode, minicbor::Decode,
 )]
 #[cbor(index_only)]
 pub enum Complaint {
-    /// It cannot connect.
+    /// The client cannot connect to the peer.
     #[n(0)]
     Unreachable,
     /// The peer answers much later than others, or not at all.
     #[n(1)]
     Slow,
-    /// The peer is well now, but has failed several times.
+    /// The peer is healthy now, but has failed several times.
     #[n(2)]
     OnProbation,
 }
@@ -172,7 +172,7 @@ pub trait BlockPool: Send + Sync + 'static {
     /// full if the others are enough.
     fn current_placement(&self, volume: VolumeId) -> PoolFuture<Placement>;
 
-    /// The same for a complete block, which may belong to the volume's cold class.
+    /// Like [`current_placement`](Self::current_placement), for a complete block, which may belong to the cold class.
     fn placement_of(&self, block: BlockRef) -> PoolFuture<Placement> {
         self.current_placement(block.volume)
     }
@@ -213,8 +213,8 @@ pub trait BlockPool: Send + Sync + 'static {
         avoid: Vec<PeerId>,
     ) -> PoolFuture<(PeerId, Bytes)>;
 
-    /// Reads a range of each of several blocks with few requests. It makes one attempt: the caller [reads](Self::read) what
-    /// is `None`, or fails its checksum, on its own.
+    /// Reads a range of each of several blocks with few requests. Makes one attempt only: the
+    /// caller must [read](Self::read) a range separately if it is `None` or fails its checksum.
     fn read_many(
         &self,
         ranges: Vec<(BlockRef, ByteRange)>,
@@ -268,7 +268,7 @@ pub trait BlockPool: Send + Sync + 'static {
     /// Cheap to call; at most a second old.
     fn space(&self, volume: VolumeId) -> Space;
 
-    /// Waits until the peers that are up have reported their space. Before that, a new pool takes them for empty.
+    /// Waits until the peers that are up have reported their space. Until then, a new pool treats them as empty.
     fn space_reported(&self) -> PoolFuture<()> {
         Box::pin(async { Ok(()) })
     }

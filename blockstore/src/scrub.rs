@@ -1,4 +1,4 @@
-//! How far the scrub of a store is, in the [small file](crate::small_file) `scrub` of its data directory.
+//! The progress of a store's scrub, in the [small file](crate::small_file) `scrub` of its data directory.
 //!
 //! | offset | size | field    | meaning                                                |
 //! |-------:|-----:|----------|--------------------------------------------------------|
@@ -15,7 +15,7 @@ type Name = [u8; BlockRef::LEN];
 const FILE: SmallFile<(Name, Name, [u64; 2])> = SmallFile::new(b"TORUSSCR", 1);
 
 impl ScrubPosition {
-    /// `None` if there is no intact file. Then the scrub begins anew.
+    /// Loads the position. `None` if there is no intact file; the scrub then starts over.
     pub(crate) fn load(identity: &PeerIdentity) -> Option<Self> {
         let content = FILE.read(&**identity.disk(), &identity.path(DataFile::Scrub)).ok()?;
         identity.remember(DataFile::Scrub, FILE.encode(&content));

@@ -78,8 +78,8 @@ impl<T: Field> SmallFile<T> {
     }
 }
 
-/// Bytes that end with their CRC-32, after one of their bits has flipped. `None` if more is wrong. The result
-/// is the only one that is possible: up to 2974 bits, two valid texts differ in at least five (P. Koopman:
+/// Corrects a single flipped bit in bytes that end with their CRC-32. `None` if more is wrong. The
+/// result is unique: up to 2974 bits, two valid messages differ in at least five bits (P. Koopman:
 /// "32-bit cyclic redundancy codes for Internet applications", 2002, table 1).
 pub(crate) fn corrected(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = bytes.to_vec();

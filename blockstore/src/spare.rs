@@ -1,6 +1,6 @@
-//! The second names of the tables. The data file is useless without them, and no other peer knows their content.
+//! Spares: second names of the tables. The data file is useless without the tables, which no other peer has.
 //!
-//! A spare is a hard link. So it is never out of date, also after a version that does not know it has used the store.
+//! A spare is a hard link, so it is never out of date, even after a version without spares has used the store.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -13,8 +13,8 @@ use crate::{DataFile, Disk, Error, PeerIdentity};
 /// Tables are compared in parts of this many bytes.
 const PART: usize = 1 << 20;
 
-/// Gives the tables of a store that is being opened their names back. Fails if a table and its spare differ, as either may
-/// be the current one.
+/// Restores missing tables from their spares when a store is opened. Fails if a table and its spare
+/// differ, as either may be the current one.
 pub(crate) fn restore_tables(identity: &PeerIdentity) -> Result<(), Error> {
     for table in DataFile::iter() {
         let Source::Spare(spare) = table.source() else { continue };
@@ -32,7 +32,7 @@ pub(crate) fn restore_tables(identity: &PeerIdentity) -> Result<(), Error> {
                     "it differs from its table, so one of the two was replaced; move that one away";
                 return Err(Error::Damaged { path, what });
             }
-            // The directory was copied without its links, so the next write would leave the spare behind.
+            // The directory was copied without its hard links, so the next write would make the spare stale.
             disk.remove(&path).map_err(Error::io("remove", &path))?;
             disk.sync_dir(&dir).map_err(Error::io("sync", &dir))?;
         }
@@ -67,7 +67,7 @@ pub(crate) fn has_any_name(identity: &PeerIdentity, file: DataFile) -> Result<bo
     }
 }
 
-/// Durably gives `file` the further name `name`. Another file of that name is moved aside.
+/// Durably creates the hard link `name` to `file`. An existing file of that name is moved aside.
 pub(crate) fn link(identity: &PeerIdentity, file: DataFile, name: DataFile) -> Result<(), Error> {
     let (disk, path, dir) = (identity.disk(), identity.path(name), identity.block_dir());
     if identity.has(name)? {

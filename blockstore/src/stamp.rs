@@ -8,7 +8,7 @@ use crate::{DataFile, Error, PeerIdentity};
 
 const FILE: SmallFile<u64> = SmallFile::new(b"TORUSSTP", 1);
 
-/// 0 if there is no intact file. That is never too high, so it hides no step back.
+/// Loads the stamp, or 0 if there is no intact file. 0 is never too high, so it cannot hide a rollback.
 pub(crate) fn load(identity: &PeerIdentity) -> Result<u64, Error> {
     if !identity.has(DataFile::Stamp)? {
         return Ok(0);

@@ -58,7 +58,7 @@ impl Seal {
     }
 }
 
-/// From this many bytes on, direct I/O pays, as in [`BlockStore::append_checked`].
+/// The size in bytes from which direct I/O is worthwhile, e.g. in [`BlockStore::append_checked`].
 pub const LARGE_TRANSFER: usize = 256 << 10;
 
 /// A block store.
@@ -102,9 +102,8 @@ pub trait BlockStore: Send + Sync + 'static {
         self.append_checked(block, offset, data, crc32fast::hash(data), false)
     }
 
-    /// Like [`append`](Self::append), for data whose CRC-32 is known. With `past_cache`, it is unlikely
-    /// to be read here soon. Large appends bypass the page cache then where possible, and wait for the
-    /// disk.
+    /// Like [`append`](Self::append), for data whose CRC-32 is known. `past_cache` says that the data is unlikely to be
+    /// read here soon. Large appends then bypass the page cache where possible, and wait for the disk.
     fn append_checked(
         &self,
         block: BlockRef,
@@ -133,8 +132,7 @@ pub trait BlockStore: Send + Sync + 'static {
         let _ = (block, range);
     }
 
-    /// Reads the start of `block` from the disk, whatever is cached. What was not synced may come from the
-    /// cache.
+    /// Reads the start of `block` from the disk, bypassing the cache. Unsynced data may still come from the cache.
     fn read_from_disk(&self, block: BlockRef, buffer: &mut [u8]) -> Result<(), Error> {
         self.read(block, 0, buffer)
     }
@@ -154,8 +152,8 @@ pub trait BlockStore: Send + Sync + 'static {
         self.sync()
     }
 
-    /// From now on, a [`sync`](Self::sync) waits for the disk only once. Versions before feature level 10 cannot open the store
-    /// any more.
+    /// Starts the intent log, with which a [`sync`](Self::sync) waits for the disk only once.
+    /// Versions before feature level 10 cannot open the store any more.
     fn start_intent_log(&self) -> Result<(), Error> {
         Ok(())
     }
@@ -168,7 +166,7 @@ pub trait BlockStore: Send + Sync + 'static {
 
     /// How many bytes of an unsettled block were synced. No crash can have torn these. `None` if it is not known.
     ///
-    /// After a power cut, it may lack what the last completed sync has added, unless a
+    /// After a power cut, the length may lack what the last completed sync has added, unless a
     /// [write-back](Self::write_back) has followed.
     fn synced_length(&self, _: BlockRef) -> Option<u32> {
         None
@@ -185,13 +183,13 @@ pub trait BlockStore: Send + Sync + 'static {
         false
     }
 
-    /// Fails if files of the store were deleted that cannot be written again. It takes no more changes then, as
-    /// nothing would be left of them after a restart.
+    /// Fails if files of the store were deleted that cannot be restored. The store then rejects
+    /// changes, because a restart would lose them.
     fn check_files(&self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Fails if the disk can read nothing. Single sectors may be lost.
+    /// Fails if the disk cannot be read at all. Single bad sectors do not count.
     fn check_reads(&self) -> Result<(), Error> {
         Ok(())
     }
@@ -199,7 +197,7 @@ pub trait BlockStore: Send + Sync + 'static {
     /// Makes the next sync use the disk even if there is nothing to make durable.
     fn force_next_sync(&self) {}
 
-    /// Performs such a sync.
+    /// Forces a sync that reaches the disk, to check that syncs work.
     fn check_syncs(&self) -> Result<(), Error> {
         self.force_next_sync();
         self.sync()
@@ -214,7 +212,7 @@ pub trait BlockStore: Send + Sync + 'static {
     /// as in a crash. It is durable after the next [`sync`](Self::sync).
     fn put(&self, block: BlockRef, data: &[u8]) -> Result<(), Error>;
 
-    /// Like [`put`](Self::put), for a [piece](crate::Piece). Its state has `seal`, which is that of its whole block.
+    /// Like [`put`](Self::put), for a [piece](crate::Piece). Its state gets `seal`, the seal of its whole block.
     fn put_piece(&self, name: BlockRef, seal: Seal, data: &[u8]) -> Result<(), Error> {
         let _ = (seal, data);
         Err(Error::WrongForm { block: name })
@@ -234,7 +232,7 @@ pub trait BlockStore: Send + Sync + 'static {
     /// Lists up to `limit` blocks in the order of their [`BlockRef`]s, starting after `after`.
     fn list(&self, after: Option<BlockRef>, limit: usize) -> Vec<(BlockRef, BlockState)>;
 
-    /// What was last passed to [`save_scrub`](Self::save_scrub), if the store outlasts its process.
+    /// The position last passed to [`save_scrub`](Self::save_scrub), if the store is persistent.
     fn saved_scrub(&self) -> Option<ScrubPosition> {
         None
     }
@@ -243,7 +241,7 @@ pub trait BlockStore: Send + Sync + 'static {
         Ok(())
     }
 
-    /// What was last passed to [`save_damage`](Self::save_damage), if the store outlasts its process.
+    /// The names last passed to [`save_damage`](Self::save_damage), if the store is persistent.
     fn saved_damage(&self) -> Vec<BlockRef> {
         Vec::new()
     }
@@ -252,12 +250,12 @@ pub trait BlockStore: Send + Sync + 'static {
         Ok(())
     }
 
-    /// What was last passed to [`save_stamp`](Self::save_stamp) before the store was opened, or 0.
+    /// The stamp last passed to [`save_stamp`](Self::save_stamp) before the store was opened, or 0.
     fn first_stamp(&self) -> u64 {
         0
     }
 
-    /// Durably stores a number that shows how recent the content is, if the store outlasts its process.
+    /// Durably stores the stamp, which shows how recent the content is, if the store is persistent.
     fn save_stamp(&self, _: u64) -> Result<(), Error> {
         Ok(())
     }
@@ -339,10 +337,10 @@ pub(crate) fn check_crc(block: BlockRef, expected: u32, found: u32) -> Result<()
 #[cfg(test)]
 pub(crate) mod conformance;
 
-/// How far the scrub of a store is.
+/// The progress of a store's scrub.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubPosition {
-    /// `None` is before the first block.
+    /// The block after which a round begins. With `None`, it begins at the first block.
     pub start: Option<BlockRef>,
     pub last: Option<BlockRef>,
     pub verified: u64,

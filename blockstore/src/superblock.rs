@@ -19,7 +19,7 @@ use crate::{DataFile, Error, Geometry, PeerId};
 
 pub(crate) const SUPERBLOCK: &str = DataFile::Superblock.name();
 
-/// Each format adds to the one before.
+/// The on-disk format of a store. Each format extends the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StoreFormat {
     Tables = 1,

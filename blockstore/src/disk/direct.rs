@@ -5,9 +5,9 @@
 //! whose host allocates memory on first use. Direct I/O costs 0.1 ms per MiB and leaves the cache
 //! to readers.
 //!
-//! Direct I/O requires offsets and lengths that are multiples of the logical block size. Unaligned
-//! edges of writes are buffered, and reads take in what is around them. The kernel keeps both coherent:
-//! it writes back the cached pages of a range before direct I/O on it, and drops them before a write.
+//! Direct I/O requires offsets and lengths that are multiples of the logical block size. Unaligned edges of writes are
+//! buffered, and reads are extended to aligned bounds. The kernel keeps both coherent: it writes back the cached pages
+//! of a range before direct I/O on it, and drops them before a write.
 
 use std::fs::File;
 use std::io;

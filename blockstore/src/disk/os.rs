@@ -32,7 +32,7 @@ impl OsDisk {
         Arc::new(Self)
     }
 
-    /// Whether a file has the mark with which Btrfs overwrites it in place. Only an empty file can get it.
+    /// Whether a file has NOCOW, with which Btrfs overwrites it in place. Only an empty file can get that attribute.
     pub fn is_marked_in_place(path: &Path) -> io::Result<bool> {
         Ok(ioctl_getflags(File::open(path)?)?.contains(IFlags::NOCOW))
     }
@@ -215,7 +215,7 @@ impl DiskFile for OsFile {
     }
 
     fn prefetch(&self, range: Range<u64>) {
-        // Without a length, it would be the rest of the file.
+        // A length of 0 would prefetch the rest of the file.
         if let length @ Some(_) = NonZeroU64::new(range.end - range.start) {
             _ = fadvise(&self.file, range.start, length, Advice::WillNeed);
         }
@@ -235,10 +235,10 @@ impl DiskFile for OsFile {
             return Ok(());
         }
         if present == 0 {
-            // Most file systems have no such mark, and need none. The daemon reports those that would.
+            // Most file systems do not have or need NOCOW. The daemon reports those that need it.
             _ = self.mark_in_place();
         }
-        // XFS needs free space for the whole range, also for the part that it has (`xfs_alloc_file_space` in Linux).
+        // XFS needs free space for the whole range, even its allocated part (`xfs_alloc_file_space` in Linux).
         let added = length - present;
         match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), present, added)) {
             // Some file systems reserve space only for data that is written.
@@ -272,8 +272,8 @@ impl DiskFile for OsFile {
 impl OsFile {
     /// Turns off copy-on-write, with which reserved space lasts only for the first write (btrfs(5), "File attributes").
     fn mark_in_place(&self) -> io::Result<()> {
-        /// `FS_COMPR_FL` and `FS_NOCOMP_FL`, which the file may have inherited. Btrfs refuses the mark while a file has one
-        /// (`check_fsflags` in `fs/btrfs/ioctl.c`).
+        /// `FS_COMPR_FL` and `FS_NOCOMP_FL`, which the file may have inherited. Btrfs refuses NOCOW
+        /// while either is set (`check_fsflags` in `fs/btrfs/ioctl.c`).
         const COMPRESSION: IFlags = IFlags::COMPRESSED.union(IFlags::from_bits_retain(0x400));
         let flags = ioctl_getflags(&self.file)?.difference(COMPRESSION);
         ioctl_setflags(&self.file, flags)?;

@@ -86,7 +86,7 @@ struct DiskState {
     faults_from: Option<(u64, Fault)>,
     read_faults: BTreeSet<u64>,
     cannot_read: bool,
-    /// Keyed by the number of the first write that it may hit.
+    /// Silent write faults, keyed by the number of the first write that each may affect.
     astray: BTreeMap<u64, SilentWriteFault>,
 }
 
@@ -161,8 +161,8 @@ impl SimDisk {
         self.state().image.unsynced_sectors()
     }
 
-    /// Makes the `nth` write from now, counted from 1, fail silently, or the first after it that has a sector
-    /// or more.
+    /// Makes the `nth` write from now, counted from 1, fail silently. If that write is smaller than
+    /// a sector, the fault affects the next one that is not.
     pub fn fail_silently(&self, nth: u64, how: SilentWriteFault) {
         let mut state = self.state();
         let write = state.counts.writes + nth;

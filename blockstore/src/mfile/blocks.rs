@@ -20,8 +20,8 @@ pub(super) struct Entry {
     pub(super) locked: bool,
     /// The first append is in progress. The block is not visible yet.
     pub(super) hidden: bool,
-    /// The name may be wrong, because its seal entry does not confirm it. The block can be used, but
-    /// is not listed: nobody must miss or move a block that never existed.
+    /// The name may be wrong, because its seal entry does not confirm it. The block can be used,
+    /// but is not listed: a block that never existed must not be reported missing or moved.
     pub(super) is_doubtful: bool,
     /// End of the written part of the slot, including padding.
     pub(super) written: u32,
@@ -29,7 +29,7 @@ pub(super) struct Entry {
     pub(super) in_new_slot: bool,
     /// CRC-32 (IEEE) of the content of an open block.
     pub(super) crc: u32,
-    /// The length that the last sync covers, which may still run. `None` if it is not recorded.
+    /// The length that the latest sync covers; that sync may still be running. `None` if it is not recorded.
     pub(super) synced: Option<u32>,
 }
 
@@ -61,7 +61,7 @@ impl Entry {
 /// Bits of an index that differ within a group.
 const INDEX_BITS: u32 = 8;
 
-/// A sealed block that nobody changes.
+/// The compact entry of a sealed block that is not being changed.
 #[derive(Clone, Copy, Debug)]
 struct Idle {
     /// The low bits of the index, and then the stamp.
@@ -75,10 +75,10 @@ const _: () = assert!(size_of::<Idle>() == 16);
 #[derive(Debug, Default)]
 pub(super) struct Blocks {
     block_size: u32,
-    /// By the first name that a group can have. Each group is in order.
+    /// The idle blocks, in sorted groups. The key is the lowest name that the group can hold.
     idle: BTreeMap<BlockRef, Vec<Idle>>,
     idle_count: u64,
-    /// All others.
+    /// The blocks that are not in `idle`.
     active: BTreeMap<BlockRef, Entry>,
 }
 
@@ -90,7 +90,7 @@ fn group_of(block: BlockRef) -> (BlockRef, u32) {
 }
 
 impl Idle {
-    /// `None` if the block is in use, or its slot has no short number.
+    /// The compact form of an entry. `None` if the block is in use, or its slot number does not fit in 32 bits.
     fn of(low: u32, entry: &Entry, block_size: u32) -> Option<Self> {
         let BlockState::Sealed(seal) = entry.state else { return None };
         let slot = entry.slot.shorten(block_size)?;
@@ -131,7 +131,7 @@ impl Blocks {
         Some(group[at].entry(self.block_size))
     }
 
-    /// In no order.
+    /// The entries of all blocks, in no particular order.
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
         self.idle
             .values()
@@ -158,7 +158,7 @@ impl Blocks {
         self.active.remove(&block).or_else(|| self.remove_idle(block))
     }
 
-    /// Stores a block in little memory if it is idle now.
+    /// Converts the entry of a block to the compact form if the block is idle now.
     pub(super) fn settle(&mut self, block: BlockRef) {
         let (first, low) = group_of(block);
         let idle = self.active.get(&block).and_then(|entry| Idle::of(low, entry, self.block_size));
@@ -166,7 +166,7 @@ impl Blocks {
         self.active.remove(&block);
         let group = self.idle.entry(first).or_default();
         if group.len() == group.capacity() {
-            // Less than `Vec` would take.
+            // Grow in smaller steps than `Vec` would, to save memory.
             group.reserve_exact(4 + group.len() / 8);
         }
         let at = group.partition_point(|other| other.low() < low);

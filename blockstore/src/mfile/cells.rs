@@ -26,7 +26,7 @@ use crate::BlockRef;
 /// Bytes of the directory for each cell.
 pub(super) const ENTRY_LEN: usize = 64;
 const MAX_CELLS: u32 = 64;
-/// The most pieces in a slot.
+/// The maximum number of pieces in a slot.
 pub(super) const MAX_PIECES: u32 = 4;
 /// Bits for the slot in the [short form](SlotIndex::shorten) of a number.
 const SHORT_BITS: u32 = 29;
@@ -77,8 +77,8 @@ impl SlotIndex {
         self.whole().0 * u64::from(MAX_PIECES) + u64::from(self.position())
     }
 
-    /// The number in 32 bits, for the index. The first three are 0 for a slot, from 2 for halves, and from 4 for quarters. `None`
-    /// for other cells and very large stores.
+    /// The slot or cell number in 32 bits, for the index. The top three bits are 0 for a slot, 2 or
+    /// 3 for a half, and 4 to 7 for a quarter. `None` for other cells and in very large stores.
     pub(super) fn shorten(self, block_size: u32) -> Option<u32> {
         let slot = u32::try_from(self.whole().0).ok().filter(|slot| slot >> SHORT_BITS == 0)?;
         if self.is_for_piece(block_size) {
@@ -127,7 +127,7 @@ impl SlotIndex {
 /// Which cells are in use.
 #[derive(Debug, Default)]
 pub(super) struct Cells {
-    /// By size and slot, so that one slot is filled before the next.
+    /// The free cells, ordered by size and slot, so that one slot is filled before the next.
     free: BTreeSet<(u32, SlotIndex, SlotIndex)>,
     /// The number of cells in use of each shared slot; never 0.
     used: BTreeMap<SlotIndex, u32>,
@@ -155,7 +155,7 @@ impl Cells {
         self.free.range(first(size)..first(size + 1)).map(|(.., cell)| *cell)
     }
 
-    /// The used cells of the last slots with gaps, as far as they fit into the gaps of the others.
+    /// The used cells of the last partly filled slots, as many as fit into the free cells of the other slots.
     pub(super) fn loose(&self, size: u32, block_size: u32) -> impl Iterator<Item = SlotIndex> {
         let mut last = None;
         let slots = self
@@ -163,7 +163,7 @@ impl Cells {
             .rev()
             .map(SlotIndex::whole)
             .filter(move |slot| last.replace(*slot) != Some(*slot));
-        // As many gaps as a slot has cells let one slot be freed.
+        // One slot can be freed for every `count` free cells.
         let count = (block_size / size) as usize;
         let freed = slots.zip(self.free_of(size).skip(count - 1).step_by(count));
         freed

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::slot::{SealEntry, SlotIndex};
 use crate::BlockRef;
 
-/// They must reach the tables in the order of the fields.
+/// Pending table changes. They must reach the tables in the order of the fields.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// Whether the data file was written.
@@ -14,7 +14,7 @@ pub(super) struct Changes {
     pub(super) seals: BTreeMap<SlotIndex, SealEntry>,
     /// Slots with old copies of replaced blocks, whose seal entries are cleared last.
     pub(super) replaced: BTreeSet<SlotIndex>,
-    /// The entries of open blocks with the lengths that this sync covers. They are true only after it.
+    /// The entries of open blocks with the lengths that this sync covers. They are valid only after the sync.
     pub(super) synced: BTreeMap<SlotIndex, SealEntry>,
 }
 

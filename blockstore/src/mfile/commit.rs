@@ -16,7 +16,7 @@ struct Rounds {
     started: u64,
     finished: u64,
     failed: bool,
-    /// Callers that wait. To notify costs a system call even without any.
+    /// The number of waiting callers. A notification costs a system call even if there are none.
     waiting: usize,
 }
 

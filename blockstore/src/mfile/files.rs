@@ -97,7 +97,7 @@ pub(super) fn resize(
     }
 }
 
-/// Checks that an open store has lost no file that it cannot get back.
+/// Checks that an open store has lost no file that cannot be restored.
 pub(super) fn check(
     identity: &PeerIdentity,
     data: &dyn DiskFile,
@@ -122,7 +122,7 @@ pub(super) fn block_size_of(identity: &PeerIdentity) -> Result<Option<u32>, Erro
     Ok(read_superblock(identity)?.map(|superblock| superblock.geometry.block_size))
 }
 
-/// Bytes for blocks of the store. `None` if there is none.
+/// The capacity of the store in bytes. `None` if there is no store.
 pub(super) fn size_of(identity: &PeerIdentity) -> Result<Option<u64>, Error> {
     let disk = &**identity.disk();
     if let Some(Superblock { geometry, .. }) = read_superblock(identity)? {
@@ -143,7 +143,7 @@ pub(super) fn size_of(identity: &PeerIdentity) -> Result<Option<u64>, Error> {
     Ok([all, without_log].into_iter().find(fits_slots).or(Some(all)))
 }
 
-/// Frees what `reserve` has reserved. A store that was created uses it.
+/// Frees the space that `reserve` has reserved, unless a store was created in it.
 pub(super) fn release(identity: &PeerIdentity) -> Result<(), Error> {
     let fresh = temporary_path(&identity.block_dir());
     identity.disk().remove(&fresh).map_err(Error::io("remove", &fresh))

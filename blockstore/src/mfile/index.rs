@@ -77,7 +77,7 @@ impl Index {
         self.blocks.settle(found.block);
     }
 
-    /// Undoes that.
+    /// Removes and returns a block that [`restore`](Self::restore) has added.
     pub(super) fn take_restored(&mut self, block: BlockRef) -> Option<Recovered> {
         let Entry { slot, state, is_doubtful, synced, .. } = self.blocks.remove(block)?;
         self.uncount(block, slot);
@@ -93,7 +93,7 @@ impl Index {
     ) -> Vec<Entry> {
         let mut slots: Vec<_> = self.blocks.entries().map(|entry| entry.slot).collect();
         slots.extend(others);
-        // In any other order, most slots would first count as free.
+        // Reserve in ascending order. Otherwise most slots would be added to the free set first.
         slots.sort_unstable_by_key(|slot| slot.whole());
         slots.iter().for_each(|slot| self.reserve(*slot));
         slots.into_iter().for_each(used);
@@ -198,12 +198,12 @@ impl Index {
         slot.cells(size, self.block_size).next().inspect(|cell| self.reserve(*cell))
     }
 
-    /// Number of slots, from the first on, of which most were written at some time.
+    /// The number of slots at the start of the file that have been in use. Most of them were written at some time.
     pub(super) fn written_slots(&self) -> u64 {
         self.unused_from
     }
 
-    /// Lets the next sync include the data file.
+    /// Makes the next sync include the data file.
     pub(super) fn sync_data(&mut self) {
         self.changes.data = true;
     }
@@ -213,7 +213,7 @@ impl Index {
         0 < self.being_freed
     }
 
-    /// Whether appends would soon have to wait for that.
+    /// Whether appends would soon have to wait for a write-back to free slots.
     pub(super) fn needs_freed_slots(&self) -> bool {
         const ENOUGH: u64 = 32;
         self.capacity - self.unused_from + (self.free.len() as u64) < self.being_freed.min(ENOUGH)
@@ -228,13 +228,13 @@ impl Index {
         }
     }
 
-    /// Lets the next write-back free a slot or a cell.
+    /// Schedules a slot or a cell to be freed by the next write-back.
     fn clear(&mut self, slot: SlotIndex) {
         self.changes.seals.insert(slot, SealEntry::Clear);
         self.vacate(slot);
     }
 
-    /// A slot or a cell counts as unused at once, although it cannot be reused yet.
+    /// Counts a slot or a cell as unused at once, although it cannot be reused yet.
     fn vacate(&mut self, slot: SlotIndex) {
         self.being_freed += 1;
         if slot.is_cell() {
@@ -327,7 +327,7 @@ impl Index {
         }
     }
 
-    /// The same for a piece.
+    /// Like [`replaced`](Self::replaced), for a piece.
     pub(super) fn replaced_piece(&mut self, cell: SlotIndex, entry: PieceEntry) {
         self.replaced(entry.name, cell, entry.seal);
         self.set_piece_crc(cell, entry.crc);

@@ -35,7 +35,7 @@ pub(super) enum Intent {
     Confirmed,
 }
 
-/// What a slot holds, compared with its seal.
+/// The result of checking the content of a slot against its seal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     Intact,
@@ -63,7 +63,7 @@ impl Intent {
         bytes
     }
 
-    /// The entry with its number. `None` if it is damaged.
+    /// Decodes an entry and its number. `None` if the entry is damaged.
     pub(super) fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
         let ((number, slot, kind), (name, seal, detail)) = Field::take(&mut &*bytes)?;
         let (slot, name) = (SlotIndex(slot), BlockRef::decode(&name).ok());
@@ -116,14 +116,14 @@ impl Place {
     }
 }
 
-/// The log in a ring whose header says `start`: the number of its first entry, and the entries. `None` stands for lost ones.
+/// Reads the log in a ring whose header holds `start`: its first entry's number, and the entries (`None` if lost).
 ///
-/// It ends at a *gap*: a place that is empty or has another number. But all entries before a confirmation were synced, so a gap
-/// there is damage. A loss that no confirmation follows looks like the end.
+/// The log ends at a *gap*: a place that is empty or has another number. But all entries before a confirmation were
+/// synced, so a gap there is damage. A loss that no confirmation follows looks like the end.
 pub(super) fn live_entries(ring: &[u8], mut start: u64) -> (u64, Vec<Option<Intent>>) {
     let places: Vec<_> = ring.chunks(INTENT_LEN).map(Place::of).collect();
     let (capacity, mut intents, mut gap) = (places.len() as u64, Vec::new(), None);
-    // An entry of a later round shows that the disk has lost a write of the header.
+    // An entry from a later lap of the ring shows that the disk has lost a write of the header.
     let numbers = || places.iter().filter_map(Place::number);
     while let Some(later) = numbers().filter(|it| *it >= start + capacity).min() {
         (start, intents) = (later, vec![None]);
@@ -162,7 +162,7 @@ pub(super) fn replay(
                 let content = unconfirmed.map_or(Content::Intact, |seal| check(slot, seal));
                 is_all_intact &= content == Content::Intact;
                 match (content, entry) {
-                    // Its first records may have been flushed.
+                    // The block stays open, because its first records may have been flushed.
                     (Content::Torn, SealEntry::Sealed(block, _, synced)) => {
                         changes.name(slot, SealEntry::Open(block, synced));
                     }
@@ -172,7 +172,7 @@ pub(super) fn replay(
                 }
             }
             Intent::Replaced(slot) if is_all_intact => _ = changes.replaced.insert(slot),
-            // Of two copies, the recovery of the store keeps the better one.
+            // The old copy is kept. If there are two copies, recovery chooses the better one.
             Intent::Replaced(_) | Intent::Confirmed => {}
         }
     }

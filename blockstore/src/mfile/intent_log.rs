@@ -24,19 +24,19 @@ const HEADER_LEN: usize = 24;
 const SECTOR: usize = 512;
 const PER_PAGE: u64 = PAGE as u64 / INTENT_LEN as u64;
 
-/// The number of entries in the ring of a store with so many slots. The most fill 1 MiB, which is enough for 2 GiB of new blocks.
+/// The ring's size in entries for a store with `slots` slots. At most 1 MiB, which is enough for 2 GiB of new blocks.
 fn capacity(slots: u64) -> u64 {
     (4 * slots).next_multiple_of(PER_PAGE).clamp(2 * PER_PAGE, 256 * PER_PAGE)
 }
 
-/// The size of its log in bytes.
+/// The size in bytes of the log of a store with `slots` slots.
 pub(super) fn length(slots: u64) -> u64 {
     u64::from(PAGE) + capacity(slots) * INTENT_LEN as u64
 }
 
 pub(super) struct IntentLog {
     path: PathBuf,
-    /// In the data file.
+    /// The offset of the log in the data file.
     offset: u64,
     capacity: u64,
     state: Mutex<State>,
@@ -44,11 +44,11 @@ pub(super) struct IntentLog {
 
 #[derive(Default)]
 struct State {
-    /// As in the header on the disk.
+    /// The number of the first entry, as stored in the header on the disk.
     start: u64,
     /// The number of the next entry.
     end: u64,
-    /// The entries before it on its page. To write a part of a page, the kernel would have to read the rest.
+    /// The entries already on the page of `end`, kept because a partial page write makes the kernel read the rest.
     page: Vec<u8>,
     logged: Logged,
 }
@@ -57,7 +57,7 @@ struct State {
 #[derive(Default)]
 pub(super) struct Logged {
     pub(super) changes: Changes,
-    /// The number of the entry after them.
+    /// The number of the first entry after these changes.
     end: u64,
 }
 
@@ -98,7 +98,7 @@ impl IntentLog {
         let start = log.read_header(file)?.ok_or_else(damaged)?;
         let (ring, mut errors) = log.read_ring(file);
         let (start, intents) = live_entries(&ring, start);
-        // An error may pass, and to go on would discard the entries for good.
+        // A read error may be transient, and continuing would discard the entries permanently.
         let mut needed = (start..=start + intents.len() as u64).map(|number| log.page_of(number));
         if let Some(error) = needed.find_map(|page| errors.remove(&page)) {
             return Err(Error::io("read", path)(error));
@@ -137,8 +137,8 @@ impl IntentLog {
 
     /// Makes changes and their data durable with one sync. Only one caller may do so at a time.
     ///
-    /// The confirmation and the synced lengths are written before it returns, so they outlast the process. They
-    /// are durable after the next sync.
+    /// The confirmation and the synced lengths are written before this returns, so they survive a
+    /// crash of the process. They are durable after the next sync.
     pub(super) fn commit(&self, file: &dyn DiskFile, mut changes: Changes) -> Result<(), Error> {
         self.append(file, &mut self.state.lock(), Intent::all_of(&changes))?;
         file.sync().map_err(Error::io("sync", &self.path))?;
@@ -154,7 +154,7 @@ impl IntentLog {
         Ok(())
     }
 
-    /// Takes what the tables lack, if anything.
+    /// Takes the logged changes that are not in the tables yet, if there are any.
     pub(super) fn take(&self) -> Option<Logged> {
         Some(std::mem::take(&mut self.state.lock().logged)).filter(|it| it.changes.count() > 0)
     }
@@ -211,14 +211,14 @@ impl IntentLog {
         }
         let mut bytes = [0; PAGE as usize];
         file.read_from_disk(self.offset, &mut bytes).map_err(Error::io("read", &self.path))?;
-        // They differ after a torn write. The tables were complete before it began.
+        // The header's copies differ after a torn write. The tables were complete before it began, so the highest wins.
         Ok(bytes
             .chunks(SECTOR)
             .filter_map(|it| HEADER.decode(&self.path, &it[..HEADER_LEN]).ok())
             .max())
     }
 
-    /// Pages that cannot be read are zero. Their errors come with their offsets.
+    /// Reads the ring. Unreadable pages are filled with zeros, and their errors are returned by offset.
     fn read_ring(&self, file: &dyn DiskFile) -> (Vec<u8>, BTreeMap<u64, io::Error>) {
         let mut ring = vec![0; usize::try_from(self.capacity).unwrap_or_default() * INTENT_LEN];
         let mut errors = BTreeMap::new();

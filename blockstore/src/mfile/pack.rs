@@ -46,7 +46,7 @@ impl Mfile {
             return Ok(Some(cell));
         }
         let Some(slot) = self.lock().index.take_slot() else { return Ok(None) };
-        // The empty directory is durable before the mark, as the content of a block is before its seal.
+        // The empty directory must be durable before the slot is marked as shared, like a block's data before its seal.
         let data = (&*self.data, &*self.data_path, self.geometry.block_size);
         let cleared = clear_directory(data, &self.pieces, slot.index, size);
         cleared.inspect_err(|_| self.lock().index.free_slot(slot.index))?;

@@ -33,7 +33,7 @@ pub(super) struct PieceTable {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     path: PathBuf,
-    /// With its length.
+    /// The open file and its length. `None` if there is no file yet.
     file: Mutex<Option<(Arc<dyn DiskFile>, u64)>>,
 }
 
@@ -55,7 +55,7 @@ impl PieceEntry {
 }
 
 impl PieceTable {
-    /// Like the other tables, an existing file is synced and dropped from the cache.
+    /// Opens the table. As with the other tables, an existing file is synced and dropped from the cache.
     pub(super) fn open(identity: &PeerIdentity) -> Result<Self, Error> {
         let (disk, dir) = (Arc::clone(identity.disk()), identity.block_dir());
         let table =
@@ -73,7 +73,7 @@ impl PieceTable {
         Ok(table)
     }
 
-    /// Whether the store has the file. `false` while that grows: status requests call this, and must not wait.
+    /// Whether the file is open. Returns `false` while it grows, because status requests call this and must not wait.
     pub(super) fn is_open(&self) -> bool {
         self.file.try_lock().is_some_and(|file| file.is_some())
     }

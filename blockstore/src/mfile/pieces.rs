@@ -1,6 +1,6 @@
 //! Stores [pieces](crate::Piece) in [cells](super::cells) of a half or a quarter slot.
 //!
-//! A slot is freed with its last piece. Pieces leave in any order, so the remaining ones are moved together.
+//! A slot is freed with its last piece. Pieces are deleted in any order, so the remaining ones are moved together.
 
 use super::Mfile;
 use super::index::FreeSlot;
@@ -42,7 +42,7 @@ impl Mfile {
             index.lock(entry.name);
             to
         };
-        // A corrupt piece keeps its checksum, so it is still found out.
+        // A corrupt piece keeps its old checksum, so the corruption is still detected after the move.
         let mut data = vec![0; from.cell_size() as usize];
         if let Err(error) = self.data.read_direct_at(self.position(from, 0), &mut data) {
             tracing::warn!(piece = %entry.name, %error, "an unreadable piece keeps its cell until it is repaired");

@@ -26,10 +26,10 @@ use crate::disk::DiskFile;
 use crate::field::array;
 use crate::{BlockRef, BlockState, DataFile, Error, Geometry, PeerIdentity};
 
-/// Only the existence of the file counts. It has a text because cleaners delete empty files.
+/// The content of the marker file. Only its existence matters, but cleaners delete empty files.
 const LOST_NAMES: &[u8] = b"Some blocks of this store may have lost their names. Keep this file.\n";
 
-/// What the tables say.
+/// The result of reading the tables.
 pub(super) struct Content {
     pub(super) index: Index,
     /// Whether the name of some block is lost or may be wrong.
@@ -72,7 +72,7 @@ pub(super) fn replay_log(
             Ok(_) => intent::Content::Torn,
             Err(_) => intent::Content::Unreadable,
         });
-    // The log has all entries of their cells.
+    // The directories of newly shared slots can be cleared, because the log has all entries of their cells.
     for (slot, size) in changes.shared_slots() {
         clear_directory((data, path, geometry.block_size), pieces, slot, size)?;
     }
@@ -144,7 +144,7 @@ pub(super) fn recover(files: &Files, pieces: &PieceTable) -> Result<Content, Err
         }
     })?;
     failure.map_or(Ok(()), Err)?;
-    // No recovery depends on a piece.
+    // Lost pieces do not count, because no recovery depends on a piece.
     let mut may_hide_blocks = nameless.iter().any(|slot| !slot.is_for_piece(block_size));
     let unsettled = index.reserve_restored(&nameless, |slot| _ = shared.remove(&slot.whole()));
     for entry in unsettled {

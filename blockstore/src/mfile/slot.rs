@@ -59,20 +59,20 @@ pub(super) struct PieceEntry {
 /// The new entry of a slot in the seal table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SealEntry {
-    /// With its synced length, if the store records that.
+    /// An open block, with its synced length if the store records that.
     Open(BlockRef, Option<u32>),
-    /// With the synced length that it had before, which counts if a crash tears the rest.
+    /// A sealed block, with its previous synced length, which applies if a crash tears the rest of the data.
     Sealed(BlockRef, Seal, Option<u32>),
-    /// Sealed, and written as a whole.
+    /// A sealed block that was written as a whole.
     Put(BlockRef, Seal),
     Piece(PieceEntry),
-    /// With the size of its cells.
+    /// A shared slot, with the size of its cells.
     Shared(u32),
     Clear,
 }
 
 impl SealEntry {
-    /// The length and the checksum of the bytes that it vouches for.
+    /// The length and the checksum of the content of a sealed block or a piece. `None` for other entries.
     pub(super) fn content_seal(self, slot: SlotIndex) -> Option<Seal> {
         match self {
             Self::Sealed(_, seal, _) | Self::Put(_, seal) => Some(seal),
@@ -102,7 +102,7 @@ pub(super) fn encode(slot: SlotIndex, block: BlockRef, seal: Option<Seal>) -> [u
     encode_state(slot, block, state, seal.unwrap_or(Seal { length: 0, crc: 0 }))
 }
 
-/// That of an open block with this synced length.
+/// The seal entry of an open block with the synced length `length`.
 pub(super) fn encode_synced(slot: SlotIndex, block: BlockRef, length: u32) -> [u8; SEAL_LEN] {
     encode_state(slot, block, SYNCED, Seal { length, crc: 0 })
 }

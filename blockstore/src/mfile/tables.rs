@@ -9,7 +9,7 @@ use super::{PAGE, cells};
 use crate::disk::DiskFile;
 use crate::{BlockRef, Error};
 
-/// Number of slots whose entries are read together. Their bytes end with a sector.
+/// Number of slots whose entries are read together. Each batch ends at a sector boundary.
 const AT_ONCE: u64 = 1 << 15;
 
 /// A file with an entry of `LEN` bytes for each slot.
@@ -18,20 +18,20 @@ pub(super) struct Table<const LEN: usize> {
     path: PathBuf,
 }
 
-/// What each slot holds, and its seals.
+/// The map and the seal table of a store.
 pub(super) struct Tables {
     pub(super) map: Table<{ BlockRef::LEN }>,
     pub(super) seals: Table<SEAL_LEN>,
-    /// The data file, opened once more. Linux reports a failed write once to each open file, so a sync of this one hides
-    /// nothing from the store (`Documentation/filesystems/vfs.rst`, "Handling errors during writeback").
+    /// A second descriptor of the data file. Linux reports a failed write once per descriptor, so a sync of this one
+    /// hides no error from the store (`Documentation/filesystems/vfs.rst`, "Handling errors during writeback").
     pub(super) data: Box<dyn DiskFile>,
     pub(super) data_path: PathBuf,
     pub(super) block_size: u32,
 }
 
 impl<const LEN: usize> Table<LEN> {
-    /// Opens the table of `capacity` slots. Drops cached pages: after a failed sync of an earlier process they
-    /// may differ from the disk, and writing an entry would write what is around it.
+    /// Opens the table of `capacity` slots. Drops cached pages: after a failed sync of an earlier process they may
+    /// differ from the disk, and writing an entry would write back the rest of its page.
     pub(super) fn new(
         file: Box<dyn DiskFile>,
         path: PathBuf,
@@ -83,7 +83,7 @@ impl Tables {
             .shared_slots()
             .any(|(_, size)| cells::piece_sizes(self.block_size).contains(&size))
         {
-            // Their empty directories.
+            // Make the empty directories of the new slots for pieces durable first.
             pieces.sync()?;
         }
         for (&slot, name) in &changes.map {

@@ -336,8 +336,8 @@ impl File {
         self.lost.range(offset / SECTOR..end).next().is_some()
     }
 
-    /// Makes lost sectors readable that are written as a whole. Returns whether there is no other: to
-    /// change a part of a sector, the disk must read it.
+    /// Makes the lost sectors that a write covers completely readable again. Returns `false` if it
+    /// covers only a part of a lost sector, which the disk would have to read first.
     pub(super) fn can_write(&mut self, offset: u64, length: usize) -> bool {
         let end = offset.saturating_add(length as u64);
         let whole = offset.div_ceil(SECTOR)..end / SECTOR;
