@@ -50,7 +50,7 @@ impl Machine {
         Digests { app: Arc::clone(&self.app), blocking: self.snapshots.blocking() }
     }
 
-    /// Remembers an error of the application that says that it is too old.
+    /// Records an [`Unsupported`] error, which says that the application is too old. Returns `error` unchanged.
     fn note(&self, error: io::Error) -> io::Error {
         if let Some(found) = error.get_ref().and_then(|it| it.downcast_ref::<Unsupported>()) {
             self.unsupported.get_or_init(|| found.clone());

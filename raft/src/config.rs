@@ -29,7 +29,7 @@ openraft::declare_raft_types!(
     /// Node IDs and terms are `u64`, and a term may have several leaders, one after the other.
     pub(crate) TypeConfig:
         D = Command,
-        // Entries that are not commands have none.
+        // Entries that are not commands have no response.
         R = Option<Response>,
         NodeId = u64,
         Node = BasicNode,

@@ -1,4 +1,4 @@
-//! Digests of the application's state at a chosen entry, and what follows when the members' digests differ.
+//! Digests of the application's state at a chosen entry, and their comparison across members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use crate::machine::{SnapshotWriter, StateMachine};
 use crate::storage::Blocking;
 use crate::wire::proto::Digest;
 
-/// Time for the entry to be applied.
+/// How long to wait until the entry is applied.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The application, and the entry at which its state is wanted.
@@ -28,14 +28,14 @@ impl App {
         Self { machine, applied: None, wanted: None }
     }
 
-    /// The state is now that after the entry `applied`.
+    /// Records that the entry `applied` was applied, and captures the state if a digest was requested there.
     pub(crate) fn reach(&mut self, applied: Option<u64>) {
         self.applied = applied;
         if let Some((index, answer)) = self.wanted.take_if(|(index, _)| Some(*index) <= applied)
             && Some(index) == applied
             && !answer.is_closed()
         {
-            // Whoever asked may have given up.
+            // The requester may have timed out.
             drop(answer.send((self.machine.version(), self.machine.snapshot())));
         }
     }
@@ -83,7 +83,7 @@ impl Write for Sum {
     }
 }
 
-/// What the digests of one entry show.
+/// The result of comparing the members' digests at one entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// A majority of the voters agrees, and these members differ from it.
@@ -93,7 +93,7 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    /// Versions may write the same state differently, so only digests of one version are compared.
+    /// Compares only digests of the same version, because versions may encode the same state differently.
     pub(crate) fn of(digests: &BTreeMap<u64, Digest>, voters: &BTreeSet<u64>) -> Self {
         let differ = |one: &Digest, other: &Digest| one.version == other.version && one != other;
         let votes =

@@ -1,8 +1,8 @@
 //! A node that differs from the majority of its group.
 //!
-//! The leader [finds it](crate::node) and tells it. It stores that, and stops. At its next start it discards its log and its
-//! snapshots, and then gets everything from the leader. It keeps its identity and its vote, and like a node that has lost
-//! entries, it does not vote until it has caught up.
+//! The leader [detects this](crate::node) and tells the node, which records it and stops. At its next start the node
+//! discards its log and its snapshots, and then gets everything from the leader. It keeps its identity and its vote,
+//! and like a node that has lost entries, it does not vote until it has caught up.
 
 use std::path::Path;
 
@@ -14,8 +14,8 @@ use crate::wire::proto;
 
 /// Whether a node with the membership `own` gives up its history for that of the sender.
 ///
-/// The sender has a majority, but of the voters that it knows. If they were restored from before a change of the voters,
-/// both histories can have one. Then the later membership wins.
+/// The sender has a majority, but only among the voters that it knows. If those were restored from before a change of
+/// the voters, both histories can have a majority. Then the later membership wins.
 pub(crate) fn yields(own: &StoredMembership, to: &proto::Discard) -> bool {
     let has_majority = own.membership().get_joint_config().iter().all(|voters| {
         voters.iter().filter(|voter| !to.followers.contains(voter)).count() > voters.len() / 2

@@ -205,15 +205,15 @@ pub enum Failure {
     Unsupported(Unsupported),
 }
 
-/// How a node differs from the majority.
+/// How a node differs from the majority of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Divergence {
-    /// It has applied entries that the group has replaced.
+    /// The node has applied entries that the group has replaced.
     #[error(
         "it has changes that the majority does not know, as if their disks were restored from older copies"
     )]
     History,
-    /// The same entries have given it another state.
+    /// The node has the same log as the majority, but a different state.
     #[error("its state differs from that of the majority, although it has the same log")]
     State,
 }

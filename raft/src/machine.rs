@@ -39,8 +39,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Captures the current state, cheaply. The returned function writes it later.
     fn snapshot(&self) -> SnapshotWriter;
 
-    /// Members with the same version and the same log must write the same [`snapshot`](Self::snapshot). They compare it
-    /// from time to time.
+    /// The version of the application. Members with the same version and the same log must write
+    /// the same [`snapshot`](Self::snapshot), and compare digests of it periodically.
     fn version(&self) -> String {
         String::new()
     }

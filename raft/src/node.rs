@@ -59,7 +59,7 @@ const COMMAND_OVERHEAD: u32 = 256;
 /// slow.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Members of another history that may wait to be told so.
+/// The capacity of the queue of diverged members that the leader has yet to notify.
 const FORKS_MAX: usize = 8;
 
 /// One running member of a Raft group, within the caller's tokio runtime.
@@ -100,7 +100,7 @@ impl RaftNode {
         Ok(Self::peek(storage, dir.as_ref())?.map(|found| found.identity))
     }
 
-    /// Like [`identity_of`](Self::identity_of), with all that matters before a start.
+    /// Like [`identity_of`](Self::identity_of), but also says whether the node has diverged.
     pub fn peek(storage: &dyn Storage, dir: &Path) -> Result<Option<Peeked>, Error> {
         let found = Database::peek(storage, &log_dir(dir))?;
         let was_member =
@@ -202,7 +202,7 @@ impl RaftNode {
         self.undecided.borrow().clone()
     }
 
-    /// Why the node cannot write the files of its folder again, if it has lost some.
+    /// The error that keeps the node from restoring lost files of its folder, if any.
     pub fn file_error(&self) -> Option<String> {
         self.file_error.borrow().clone()
     }
@@ -315,7 +315,7 @@ impl RaftNode {
         Watcher::of(&self.raft).now()
     }
 
-    /// The other members keep using the address in the membership.
+    /// Warns if the configured address differs from the one in the membership, which the other members keep using.
     fn warn_if_address_changed(&self) {
         let metrics = self.metrics();
         let known = metrics.membership_config.get_node(&self.identity.node);

@@ -69,7 +69,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Longer syncs can make an election fail. The candidate stores its vote before it asks the others to store
+    /// The longest sync that is safe for elections. The candidate stores its vote before it asks the others to store
     /// theirs, and its election timeout runs meanwhile (openraft's `Engine::do_elect`).
     pub(crate) fn vote_sync_max_ms(self) -> u64 {
         self.election_min_ms / 2

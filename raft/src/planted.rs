@@ -4,7 +4,7 @@
 #[cfg(feature = "planted")]
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Members go on although their applied entries were replaced.
+/// Makes members keep running although their applied entries were replaced.
 #[cfg(feature = "planted")]
 pub static IGNORES_FORKS: AtomicBool = AtomicBool::new(false);
 

@@ -1,4 +1,4 @@
-//! Where a node stands in its group, in a [small file](crate::small_file) beside the log.
+//! The addresses of a node and of the other members, in a [small file](crate::small_file) beside the log.
 //!
 //! A node whose log is damaged finds its group with it. The file also shows that the folder has belonged to a member,
 //! when the whole log is gone. Its content is the 16 bytes of the cluster's ID, then the node's own address and those of the
@@ -26,12 +26,12 @@ impl Roster {
         dir.join("members")
     }
 
-    /// `None` if the file is missing or damaged.
+    /// Reads the roster. `None` if the file is missing or damaged.
     pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
         Ok(small_file::read(MAGIC, &Self::path(dir))?.and_then(|content| Self::decode(&content)))
     }
 
-    /// Durable on return.
+    /// Writes the roster; durable on return.
     pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
         small_file::replace(&Self::path(dir), &small_file::encode(MAGIC, &self.encode()))
     }

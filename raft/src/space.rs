@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Space {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
-    /// In bytes, and when to measure it again.
+    /// The free bytes, and when to measure them again.
     free: Mutex<(u64, Option<Instant>)>,
 }
 

@@ -16,7 +16,7 @@ pub struct Status {
     pub address: String,
     /// The leader, as far as this node knows.
     pub leader: Option<Leader>,
-    /// Not a fencing token: a term may have several leaders, one after the other.
+    /// The current term. It is not a fencing token: a term may have several leaders, one after the other.
     pub term: u64,
     /// Index of the last log entry on this node.
     pub last_log: Option<u64>,
@@ -28,7 +28,7 @@ pub struct Status {
     pub snapshot: Option<u64>,
     /// Index of the last entry that this node has removed from its log.
     pub purged: Option<u64>,
-    /// Sorted by node.
+    /// The members, sorted by node ID.
     pub members: Vec<Member>,
     /// A membership change has started but not finished. The group works, but needs a majority of
     /// both the old and the new voters; [`set_voters`](crate::RaftNode::set_voters) finishes the
@@ -40,9 +40,9 @@ pub struct Status {
     pub snapshot_age_ms: Option<u64>,
     /// The file system of the log is too full for commands.
     pub is_full: bool,
-    /// It has no room even for the entries of a leader.
+    /// The file system has no room even for the entries that a leader writes itself.
     pub is_exhausted: bool,
-    /// Milliseconds that its disk needs to store a vote, if that can make an election fail.
+    /// Milliseconds that the disk needs to store a vote, if that is long enough to make an election fail.
     pub slow_vote_ms: Option<u64>,
     /// On the leader: milliseconds since a quorum last acknowledged it. `None` on others, and on
     /// a leader that no quorum has acknowledged yet.

@@ -60,7 +60,7 @@ pub trait Records: Send + Sync {
     /// Writes a batch; with `sync`, it and all before it are durable on return.
     fn write(&self, batch: &[Change<'_>], sync: bool) -> io::Result<()>;
 
-    /// Is called once a second. Returns whether all files of the log seem to be there.
+    /// Checks the files of the log, and returns whether all seem to exist. Called once a second.
     fn tend(&self) -> io::Result<bool> {
         Ok(true)
     }
@@ -70,7 +70,7 @@ pub trait Records: Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Goes on in the [copy](Self::copy), which must be of the present content.
+    /// Switches to the [copy](Self::copy). The log must not have changed since it was made.
     fn switch_to_copy(self: Box<Self>) -> io::Result<Box<dyn Records>> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -23,7 +23,7 @@ pub(super) const LANDMARKS: &str = "landmarks";
 
 const FORMAT_VERSION: u32 = 1;
 
-/// What the folder of a node says before its start.
+/// The information that is read from a node's folder before the node starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peeked {
     pub identity: Identity,
@@ -34,9 +34,9 @@ pub struct Peeked {
 /// How a node was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// It created the group, so it may initialize an empty log.
+    /// The node created the group, so it may initialize an empty log.
     Bootstrap,
-    /// It joined a group and receives its log from the leader.
+    /// The node joined a group and receives its log from the leader.
     Join,
 }
 
@@ -105,7 +105,7 @@ impl Database {
         self.put_synced(IDENTITY, &stored.encode_to_vec())
     }
 
-    /// Why the log has to be discarded, if it has.
+    /// The recorded divergence, if the log has to be discarded.
     pub(crate) fn divergence(&self) -> Result<Option<proto::Divergence>, Error> {
         self.with(|open| message(open, DIVERGED)).map_err(|source| self.unreadable(source))
     }
@@ -172,7 +172,7 @@ impl Database {
     }
 }
 
-/// The value of this name, if there is one.
+/// Reads and decodes the value stored under `name`, if there is one.
 pub(super) fn message<M: Message + Default>(
     open: &dyn Records,
     name: &str,

@@ -5,8 +5,8 @@
 //! openraft does not even compare IDs below the commit index (`LogStateReader::has_log_id`), and would go on with both.
 //!
 //! So a leader or a candidate compares the entries around the other member's commit index with its own, by ID and by
-//! content. Commands contain random numbers, so logs that have the same ones there also have the same history.
-//! Of purged entries it knows only some IDs, its *landmarks*. In one history, IDs and indexes have the same order.
+//! content. Commands contain random numbers, so logs that have the same ones there also have the same history. For
+//! purged entries, a node keeps only some IDs, its *landmarks*. In one history, IDs and indexes have the same order.
 
 use std::io;
 
@@ -18,7 +18,7 @@ use crate::error::DecodeError;
 use crate::planted::ignores_forks;
 use crate::wire::{proto, required};
 
-/// Entries on either side of the commit index. Some have no command, and the stored index may be a second old.
+/// Entries compared on each side of the commit index. Some have no command, and the stored index may be a second old.
 const RADIUS: u64 = 8;
 
 /// The entries around the last one that a member knows to be committed.
@@ -35,11 +35,11 @@ type Summary = (LogId, u32);
 /// How another member's log relates to this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Comparison {
-    /// Raft can reconcile the two.
+    /// Raft can reconcile the two logs.
     Compatible,
-    /// From this index on, it has entries that are not committed, and that Raft would take for those of this log.
+    /// From this index on, the member has uncommitted entries that Raft would mistake for those of this log.
     FalseTail(u64),
-    /// It has committed entries that this log lacks.
+    /// The member has committed entries that this log lacks.
     Forked,
 }
 
@@ -49,7 +49,7 @@ impl Excerpt {
         Ok(Self { committed, entries: around(log, committed).await?, vote: log.vote() })
     }
 
-    /// Compares it with the log of this node, which is or wants to be `leader`.
+    /// Compares the excerpt with the log of this node, which is `leader` or a candidate with that ID.
     pub(crate) async fn compare(&self, log: &LogStore, leader: LeaderId) -> io::Result<Comparison> {
         let purged = log.purged();
         let own = around(log, self.committed).await?;
@@ -66,7 +66,7 @@ impl Excerpt {
         })
     }
 
-    /// The last of the `landmarks` is the last entry that was purged.
+    /// Compares the excerpt with the entries `own`. The last of the `landmarks` is the last purged entry.
     fn judge(&self, own: &[Summary], landmarks: &[LogId], leader: LeaderId) -> Comparison {
         let is_purged = |id: LogId| {
             landmarks.last().is_some_and(|last| id.index <= last.index)

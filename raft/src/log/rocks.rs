@@ -32,7 +32,7 @@ use crate::storage::{Cause, Change, Entries, Records, Storage};
 
 /// A copy is written in batches of about this many bytes.
 const COPY_BATCH_SIZE: usize = 1 << 20;
-/// The extensions of the folders of a copy, and of the log that it replaces.
+/// The folder extensions for a new copy of the log, and for the old log that it replaces.
 const NEW: &str = "new";
 const OLD: &str = "old";
 
@@ -68,7 +68,7 @@ impl Storage for RocksStorage {
     fn peek(&self, dir: &Path) -> Result<Option<Box<dyn Records>>, Cause> {
         let db = match Lock::take(dir) {
             Ok(lock) => check::open_checked(&lock).map_err(unreadable_is_damaged)?,
-            // Who has it open has checked it.
+            // The process that has the log open has already checked it.
             Err(error) if error.kind() == ErrorKind::WouldBlock => Some(open_for_reading(dir)?),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(error.into()),
@@ -88,12 +88,12 @@ struct Rocks {
 }
 
 impl Rocks {
-    /// `None` if nothing was ever written.
+    /// Wraps a read-only database. `None` if nothing was ever written to it.
     fn read_only(db: DB) -> Option<Self> {
         db.cf_handle(META).is_some().then_some(Self { db, keeper: None })
     }
 
-    /// The log must have been checked, because RocksDB drops whatever follows damage.
+    /// Opens the log for writing. It must have been checked, because RocksDB drops whatever follows damage.
     fn writable(lock: Lock) -> io::Result<Self> {
         let keeper = Keeper::new(lock)?;
         let dir = keeper.dir();

@@ -29,10 +29,10 @@ use crate::wire::{self, proto, required};
 const TAIL_SIZE: usize = 512 << 10;
 /// How often the committed ID is written while no entry is appended.
 const COMMITTED_INTERVAL: Duration = Duration::from_secs(1);
-/// While elections fail because of slow disks, votes are stored more often than this.
+/// How long a stored vote counts as recent. While slow disks make elections fail, votes are stored more often.
 const RECENT_VOTE: Duration = Duration::from_secs(15);
 
-/// Two for each leader.
+/// The maximum number of landmarks. Each change of leader adds two.
 const LANDMARKS_MAX: usize = 512;
 
 /// The log of one node; clones share it.
@@ -182,12 +182,12 @@ impl LogStore {
     /// Records durably that the next start has to discard the log.
     pub(crate) async fn set_diverged(&self, divergence: proto::Divergence) -> io::Result<()> {
         self.put(DIVERGED, divergence.encode_to_vec()).await?;
-        // The leader may say it twice.
+        // The leader may report the divergence twice.
         let _ = self.0.diverged.set(divergence.into());
         Ok(())
     }
 
-    /// Waits until that is recorded.
+    /// Waits until a divergence is recorded.
     pub(crate) async fn diverged(&self) -> Divergence {
         *self.0.diverged.wait().await
     }
@@ -234,7 +234,7 @@ impl LogStore {
         })
     }
 
-    /// Looks after the files, and returns whether all seem to be there. Blocks.
+    /// Checks and maintains the log's files, and returns whether all seem to exist. Blocks the thread.
     pub(crate) fn tend(&self) -> io::Result<bool> {
         self.0.database.with(|open| open.tend())
     }

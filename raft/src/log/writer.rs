@@ -79,10 +79,10 @@ impl Op {
     }
 }
 
-/// Writes a batch, with a sync if asked; returns once it is done.
+/// The destination of the writer's batches.
 pub(super) trait Sink: Send + 'static {
     fn write(&mut self, batch: &[Op], sync: bool) -> io::Result<()>;
-    /// All appends up to `sequence` are durable.
+    /// Reports that all appends up to `sequence` are durable.
     fn written(&mut self, sequence: u64);
 }
 

@@ -21,11 +21,11 @@ use crate::status::{Leadership, is_joint};
 use crate::transport::{Link, Network};
 use crate::wire::proto;
 
-/// Each comparison makes every member copy and encode its state.
+/// The time between comparisons. Each makes every member copy and encode its state.
 const INTERVAL: Duration = Duration::from_secs(300);
-/// The pause after a comparison that some follower has missed, or that has decided nothing. It doubles.
+/// The initial pause after a comparison that a follower missed or that was inconclusive. It doubles each time.
 const RETRY: Duration = Duration::from_secs(2);
-/// For this time the log is watched, to choose an entry that no member has applied when it is asked.
+/// How long the log's growth is measured, to choose an entry that no member has applied yet when it is asked.
 const LEAD_TIME: Duration = Duration::from_millis(500);
 /// Time for a member to reach the entry and to encode a large state.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -75,7 +75,7 @@ impl Comparer {
         let (own, others) = join(self.digests.at(index), join_all(asked)).await;
         let own = own.map(|digest| (metrics.id, digest));
         let digests: BTreeMap<_, _> = others.into_iter().flatten().chain(own).collect();
-        // During a change of the voters, the group may need the vote of the odd one.
+        // During a change of the voters, the group may need the vote of the member that differs.
         let now = Watcher::of(&self.raft).now();
         if is_joint(members) || now.committed_membership_config != metrics.membership_config {
             return false;
@@ -104,14 +104,14 @@ impl Comparer {
             let node = link.target;
             if link.discard(divergence, metrics).await {
                 tracing::warn!(node, why = %Divergence::State, "a member discards its metadata");
-                // It keeps its vote, so no other voter has to be asked.
+                // The member keeps its vote, so no other voter has to be asked.
                 accept_loss(&self.raft, &self.network, node).await;
             }
         }
         if odd.contains(self.raft.node_id())
             && let Err(error) = self.log.set_diverged(divergence).await
         {
-            // The node fails because of that.
+            // The failed write stops the node anyway.
             tracing::error!(%error, "cannot record that this node has diverged");
         }
     }

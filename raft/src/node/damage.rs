@@ -1,8 +1,8 @@
-//! The folder of a node that [has lost something](Error::is_damage).
+//! Handles the folder of a node that [has lost data](Error::is_damage).
 //!
-//! Nobody knows which votes and entries such a node has forgotten, so it is never started again. Its folder joins the group
-//! under a new ID, which has promised nothing. That needs a majority of the other voters. Without one, what is left can
-//! be salvaged for a [new group](super::recovery).
+//! Nobody knows which votes and entries such a node has forgotten, so it is never started again. Its folder joins the
+//! group under a new ID, which has cast no votes and confirmed no entries. That needs a majority of the other voters.
+//! Without one, what is left can be salvaged for a [new group](super::recovery).
 
 use std::fs;
 use std::io;
@@ -17,7 +17,7 @@ use crate::roster::Roster;
 use crate::small_file::if_present;
 
 impl RaftNode {
-    /// What the node of this folder knew of its group. That is stored apart from its log.
+    /// The members of the group as this folder's node last knew them. They are stored apart from its log.
     pub fn roster(dir: &Path) -> Result<Option<Roster>, Error> {
         Roster::read(dir).map_err(io_error(dir))
     }
@@ -30,7 +30,7 @@ impl RaftNode {
         let kept = name(1 + (1..).take_while(|number| name(*number).exists()).count());
         let set_aside = || {
             fs::create_dir(&kept)?;
-            // The log is first, because it might be sound without the snapshots.
+            // Move the log first: without the snapshots, it might still look intact.
             if storage.exists(&log_dir(dir)) {
                 storage.set_aside(&log_dir(dir), &log_dir(&kept))?;
             }

@@ -1,4 +1,4 @@
-//! Tells members of another history to discard it, on the leader.
+//! On the leader: tells members with a diverged history to discard it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(super) async fn run(raft: Raft, log: LogStore, mut forks: mpsc::Receiver<For
             let divergence = proto::Divergence { end: log.last().map(Into::into) };
             if link.discard(divergence, &Watcher::of(&raft).now()).await {
                 tracing::warn!(node, why = %Divergence::History, "a member discards its metadata");
-                // Its other connections may still be waiting here.
+                // Other connections to this member may still be in the queue.
                 reported.insert(node);
             }
         } else if let Some(vote) = vote.filter(|it| it.leader_id > leader) {
@@ -39,8 +39,8 @@ pub(super) async fn run(raft: Raft, log: LogStore, mut forks: mpsc::Receiver<For
     }
 }
 
-/// A leader that a majority still follows has all entries that were ever committed in its history. Any other may just be
-/// late, or be the one that was restored.
+/// Whether a majority still follows `leader`. Only then does it have all entries that were ever committed in its
+/// history. An unconfirmed leader may be out of date, or may itself be the restored node.
 async fn is_confirmed(raft: &Raft, leader: LeaderId) -> bool {
     let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(TIMEOUT);
     let confirmed = raft.get_read_linearizer(option).await;

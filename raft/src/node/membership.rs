@@ -44,7 +44,7 @@ impl RaftNode {
         self.change(&metrics, change, true).await
     }
 
-    /// Connects to a member at another address from now on. This needs no majority, and is not stored.
+    /// Uses `address` for connections to a member from now on. This needs no majority, and is not stored.
     pub fn redirect(&self, node: u64, address: String) {
         self.network.moved().insert(node, address);
     }

@@ -36,7 +36,7 @@ impl Default for DiskLimits {
     }
 }
 
-/// Publishes the current leader, and follows who votes, until the node stops.
+/// Publishes the current leader, and tracks which members vote, until the node stops.
 pub(super) fn leadership(
     raft: &Raft,
     network: Network,
@@ -52,7 +52,7 @@ pub(super) fn leadership(
             if known.replace((settled, now.state)) != Some((settled, now.state)) {
                 rest_learners(&raft, &network, now, settled.is_some());
             }
-            // While it replays the log, it may be the only voter, who needs no vote to lead (`handle_tick_election`).
+            // During log replay the node may be the only voter, and would lead unelected (`handle_tick_election`).
             raft.runtime_config().elect(!network.abstains());
             Leadership::of(now)
         };
@@ -67,7 +67,7 @@ pub(super) fn leadership(
     (published, tokio::spawn(follow))
 }
 
-/// Learners need few heartbeats, and no ticks: those are for elections and heartbeats (`RaftCore::handle_tick`).
+/// Lets learners idle: few heartbeats, and no ticks, which drive elections and heartbeats (`RaftCore::handle_tick`).
 fn rest_learners(raft: &Raft, network: &Network, now: &Metrics, is_settled: bool) {
     let mut learners = network.learners();
     *learners = now.membership_config.membership().learner_ids().filter(|_| is_settled).collect();
@@ -94,7 +94,7 @@ pub(super) fn failure(
         let failure = tokio::select! {
             biased;
             divergence = log.diverged() => {
-                // At once, so that it neither leads nor answers with its state. An error means that it has stopped.
+                // Stop at once, so that the node neither leads nor serves its state. An error means it has stopped.
                 let _ = raft.shutdown().await;
                 Failure::Diverged(divergence)
             }
@@ -138,8 +138,8 @@ enum Disk {
 }
 
 impl Disk {
-    /// The state after a check that finds a write `busy` for so long. One check never finds a working disk dead, as the whole
-    /// process may have been paused.
+    /// The state after a check that finds a write pending for `busy`. A single check never turns
+    /// `Working` into `Dead`, as the whole process may have been paused.
     fn after(self, busy: Duration, limits: DiskLimits) -> Self {
         match self {
             _ if busy < limits.slow => Self::Working,

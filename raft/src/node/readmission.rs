@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Why a member is not taken back yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 enum Obstacle {
-    /// Another leader has to do it, if it notices anything.
+    /// This node is no longer the leader. The new leader has to readmit the member, if it notices the loss.
     #[error("this node does not lead any more")]
     Deposed,
     #[error("the members are being changed")]
@@ -90,7 +90,7 @@ async fn readmit(
     if membership.log_id() != metrics.committed_membership_config.log_id() {
         return Err(Obstacle::Changing);
     }
-    // It must stop to vote at once, even if the rest has to wait.
+    // The member must stop voting at once, even if the rest has to wait.
     let address_of = |node| membership.get_node(&node).map(|BasicNode { addr }| addr.clone());
     let address = address_of(node).ok_or(Obstacle::Deposed)?;
     let end = log.last().ok_or(Obstacle::Deposed)?;
@@ -108,7 +108,7 @@ async fn readmit(
     if accept_loss(raft, network, node).await { Ok(()) } else { Err(Obstacle::Deposed) }
 }
 
-/// Lets openraft learn that `node` lacks entries. It finds out which, once. Returns whether this node still leads.
+/// Lets openraft accept, once, that the log of `node` has become shorter. Returns whether this node still leads.
 pub(super) async fn accept_loss(raft: &Raft, network: &Network, node: u64) -> bool {
     let is_allowed = matches!(raft.trigger().allow_next_revert(&node, true).await, Ok(Ok(())));
     if is_allowed {

@@ -56,7 +56,7 @@ impl Reads {
 }
 
 async fn serve(raft: Raft, network: Network, mut waiting: mpsc::Receiver<Waiter>) {
-    // It is redirected to the leader before its first use.
+    // The link is redirected to the leader before its first use.
     let mut link = network.link(0, "");
     let mut batch = Vec::new();
     while waiting.recv_many(&mut batch, QUEUE).await > 0 {

@@ -1,5 +1,5 @@
-//! Looks after the folder of a running node: keeps its [roster](crate::roster) current, and writes again what somebody has
-//! deleted. The node still has all of that, in memory and in open files.
+//! Maintains the folder of a running node: keeps its [roster](crate::roster) current, and restores
+//! deleted files. The node still has their content, in memory and in open files.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,8 +16,8 @@ use crate::roster::Roster;
 use crate::snapshot::SnapshotStore;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A file counts as lost when it was missed so often in a row. Until then it may just be replaced by a newer one, or somebody
-/// may be deleting the whole folder.
+/// A file counts as lost when this many checks in a row have missed it. Until then it may just be
+/// in the middle of being replaced, or the whole folder may be being deleted.
 const MISSES: u32 = 3;
 
 pub(super) struct Upkeep {
@@ -34,8 +34,8 @@ impl Upkeep {
         Self { dir, log, snapshots, stored: None, misses: 0 }
     }
 
-    /// Runs until the node stops, and publishes why it cannot write a file. The node goes on then: it may have the only copy,
-    /// and its next start would notice the loss.
+    /// Runs until the node stops, and publishes errors from writing files. The node keeps running
+    /// after such an error: it may have the only copy, and its next start would notice the loss.
     pub(super) async fn run(
         mut self,
         raft: Raft,
@@ -82,7 +82,7 @@ impl Upkeep {
     }
 }
 
-/// `None` while the node does not know that it is a member.
+/// The current roster. `None` while the node does not know that it is a member.
 fn roster(cluster: [u8; 16], metrics: &Metrics) -> Option<Roster> {
     let members = &metrics.membership_config;
     let own = members.get_node(&metrics.id)?.addr.clone();

@@ -36,7 +36,7 @@ pub(crate) struct SnapshotStore {
 struct Current {
     meta: SnapshotMeta,
     path: PathBuf,
-    /// Keeps the content if the file is deleted.
+    /// The open file, which keeps the content available if its name is deleted.
     file: Arc<File>,
 }
 
@@ -64,7 +64,7 @@ impl SnapshotStore {
         Ok(Self { dir: dir.to_owned(), group, current, publishing, temp_count, blocking })
     }
 
-    /// Where work on its files runs.
+    /// Where blocking work on the snapshot files runs.
     pub(crate) fn blocking(&self) -> Blocking {
         self.blocking
     }
@@ -218,8 +218,8 @@ fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|found| found == extension)
 }
 
-/// The names sort in log order. Snapshots contain only committed entries, so the index alone
-/// determines the order.
+/// The file name of a snapshot. Names sort in log order: snapshots contain only committed entries,
+/// so the index alone determines the order.
 fn name(meta: &SnapshotMeta) -> String {
     let (index, term) = meta.last_log_id.map_or((0, 0), |id| (id.index, id.leader_id.term));
     format!("{index:020}-{term:020}.{COMPLETE}")

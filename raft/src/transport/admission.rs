@@ -1,6 +1,6 @@
-//! Keeps members of another history apart: a leader sends them nothing, and their votes do not count.
+//! Isolates members with a diverged history: a leader sends them nothing, and their votes do not count.
 //!
-//! A leader [compares the logs](crate::log::Excerpt) on each new connection. No disk is restored while a connection lasts.
+//! A leader [compares the logs](crate::log::Excerpt) once per connection, as no disk is restored while one lasts.
 
 use std::io;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl Link {
             };
             let excerpt = match tokio::time::timeout(TIMEOUT, ask).await??.outcome {
                 Some(Outcome::Excerpt(excerpt)) => excerpt,
-                // An older version, or another node, which will refuse the next request too.
+                // The member has an older version, or is another node and will refuse the next request too.
                 Some(Outcome::Refusal(it)) if it.is_final() => return Ok(connection),
                 _ => return Err(io::Error::other("it cannot show its log")),
             };
@@ -64,7 +64,7 @@ impl Link {
                 Comparison::FalseTail(index) => self.truncate(vote, index).await?,
                 Comparison::Forked => {
                     if let Some((_, forks)) = self.network.voter.clone() {
-                        // If too many wait, the next connection finds it again.
+                        // If the queue is full, the next connection detects the fork again.
                         drop(forks.try_send(Fork { link: self, leader, vote: theirs }));
                     }
                     return Err(io::Error::other("it has changes that this leader does not know"));
@@ -76,12 +76,12 @@ impl Link {
         admit.boxed()
     }
 
-    /// Makes the member delete its entries from `index` on, as it does when the previous entry of an append is another one.
+    /// Makes the member delete its entries from `index` on, by sending an append whose previous entry conflicts.
     async fn truncate(&mut self, vote: Vote, index: u64) -> io::Result<()> {
         let previous = Some(LogId::new(LeaderId { term: 0, node_id: 0 }, index).into());
         let append = proto::Append { vote: Some(vote.into()), previous, ..Default::default() };
         match self.call(RPCTypes::AppendEntries, TIMEOUT, Call::Append(append)).await {
-            // With a newer vote it takes no entries either, and openraft has to hear of that.
+            // A member with a newer vote accepts no entries either, and openraft has to learn of that vote.
             Ok(Outcome::Conflict(_) | Outcome::Vote(_)) => Ok(()),
             Ok(_) => Err(io::Error::other("it has committed entries meanwhile")),
             Err(error) => Err(io::Error::other(error)),
@@ -117,7 +117,7 @@ impl Link {
 }
 
 impl proto::Refusal {
-    /// Whether the member would never do it.
+    /// Whether the refusal is permanent, so that a retry is useless.
     fn is_final(&self) -> bool {
         matches!(self.reason(), proto::refusal::Reason::Invalid | proto::refusal::Reason::OtherNode)
     }

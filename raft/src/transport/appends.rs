@@ -292,7 +292,7 @@ async fn next_response(connection: Option<&mut Connection>) -> io::Result<proto:
     }
 }
 
-/// Never resolves without a time.
+/// Sleeps until `time`, or forever if it is `None`.
 async fn until(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time).await,

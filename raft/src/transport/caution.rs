@@ -1,8 +1,8 @@
 //! Holds back the vote of a node that has just started.
 //!
-//! Its disk may have been restored from an older copy. A leader would notice that, but this node may have been the leader.
-//! With its vote, a candidate could win that lacks what this node has forgotten. So a candidate that is ahead of it has to
-//! try the other voters first. If those are too few, nobody can tell a restored disk from a late one, and the node votes.
+//! Its disk may have been restored from an older copy. A leader would notice, but this node may have been the leader.
+//! Its vote could elect a candidate that lacks what it has forgotten. So a candidate with a longer log must try the
+//! other voters first. If those are too few, a restored disk cannot be told from a lagging one, and the node votes.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use crate::options::Timing;
 
-/// Time for the lease of the former leader, and for a few elections.
+/// The delay in election timeouts: enough for the former leader's lease and a few elections.
 const ELECTIONS: u32 = 5;
 
-/// When the caution ends.
+/// The time until which the node withholds its vote.
 pub(crate) struct Caution(Mutex<Instant>);
 
 impl Caution {
@@ -22,12 +22,12 @@ impl Caution {
         Self(Mutex::new(Instant::now() + Duration::from_millis(timing.election_max_ms) * ELECTIONS))
     }
 
-    /// A leader has found the log as it expected.
+    /// Ends the delay, because a leader has found the log as it expected.
     pub(super) fn end(&self) {
         *self.0.lock() = Instant::now();
     }
 
-    /// Whether a candidate has to do without this node for now, by the last indexes of their logs.
+    /// Whether the node withholds its vote from a candidate for now. The arguments are the last indexes of their logs.
     pub(super) fn refuses(&self, candidate: Option<u64>, own: Option<u64>) -> bool {
         // A node without a log has just joined.
         own.is_some() && candidate > own && Instant::now() < *self.0.lock()

@@ -20,15 +20,15 @@ pub(crate) struct Confirmed {
 
 /// What one follower has confirmed.
 struct Follower {
-    /// This node, as the leader to which it did.
+    /// The leader ID that this node had when the follower confirmed the entries.
     leader: LeaderId,
-    /// It had all entries up to this one.
+    /// The last entry that the follower has confirmed.
     last: LogId,
     has_lost: bool,
 }
 
 impl Confirmed {
-    /// The follower `node` has all entries up to `last`.
+    /// Records that the follower `node` has all entries up to `last`.
     pub(super) fn confirm(&self, node: u64, leader: LeaderId, last: LogId) {
         let mut followers = self.followers.lock();
         match followers.get_mut(&node).filter(|known| known.leader == leader) {
@@ -44,7 +44,7 @@ impl Confirmed {
         self.followers.lock().get(&node).is_some_and(|known| known.leader == leader)
     }
 
-    /// The follower `node` does not have `entry`. Returns whether it had confirmed it.
+    /// Records that the follower `node` lacks `entry`. Returns whether it had confirmed that entry before.
     pub(super) fn miss(&self, node: u64, leader: LeaderId, entry: LogId) -> bool {
         let mut followers = self.followers.lock();
         let known = followers.get_mut(&node);

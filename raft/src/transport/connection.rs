@@ -33,7 +33,7 @@ pub(super) const MAGIC_PREFIX: &[u8] = b"TORUSRF";
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const CRC_SIZE: usize = 4;
-/// As large as a jumbo frame.
+/// The padding of a message, as large as a jumbo frame.
 static PADDING: [u8; 9000] = [0; 9000];
 /// No message has a field with this number, so all versions skip it.
 const PADDING_FIELD: u32 = 1000;
@@ -72,13 +72,13 @@ impl Connection {
         self.frames.send(encode(message, is_padded)).await
     }
 
-    /// Whether it can be used. A connection that is close to [`IDLE_TIMEOUT`] might be closed
+    /// Whether the connection can be reused. One that is close to [`IDLE_TIMEOUT`] might be closed
     /// before a request arrives.
     pub(super) fn is_usable(&self) -> bool {
         self.last_used.elapsed() < IDLE_TIMEOUT / 2
     }
 
-    /// The connection, unless the other side has closed it. No response may be expected.
+    /// The connection, unless the other side has closed it. Call it only while no response is pending.
     pub(super) fn unless_closed(mut self) -> Option<Self> {
         self.frames.next().now_or_never().is_none().then_some(self)
     }

@@ -1,4 +1,4 @@
-//! Spares learners most heartbeats.
+//! Skips most heartbeats to learners.
 //!
 //! openraft confirms each linearizable read with a heartbeat to every member (`RaftCore::handle_get_linearizer`). All
 //! members read, so an idle group would cost the square of its size. A learner neither counts for a quorum nor starts an
@@ -18,7 +18,7 @@ impl Link {
     pub(super) fn skips_heartbeat(&mut self) -> bool {
         let Some(last) = &mut self.last_heartbeat else { return false };
         if last.elapsed() < INTERVAL && self.network.learners().contains(&self.target) {
-            // One that was restarted needs to learn of the leader.
+            // A restarted learner has closed the connection, and needs a heartbeat to learn of the leader.
             self.connection = self.connection.take().and_then(Connection::unless_closed);
             if self.connection.is_some() {
                 return true;

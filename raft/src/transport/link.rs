@@ -36,8 +36,8 @@ const ELECTION_PAUSE: Duration = Duration::from_secs(3);
 
 type Connecting = AbortOnDropHandle<io::Result<Connection>>;
 
-/// What a request for a vote leaves to the next one. openraft makes a new link for each, and connecting to a distant
-/// voter takes longer than a request may.
+/// The connection that one vote request keeps for the next. openraft makes a new link for each
+/// request, and connecting to a distant voter takes longer than a request may.
 struct Kept {
     since: Instant,
     connection: Option<Connection>,
@@ -52,12 +52,12 @@ pub(crate) struct Network {
     dial: Dial,
     rejected: Arc<AtomicBool>,
     confirmed: Arc<Confirmed>,
-    /// New addresses of members. They go before those that the links were made with.
+    /// New addresses of members. They override those that the links were made with.
     moved: Arc<Mutex<BTreeMap<u64, String>>>,
     learners: Arc<Mutex<BTreeSet<u64>>>,
     /// When each member last answered a heartbeat in time.
     heartbeats: Arc<Mutex<BTreeMap<u64, Instant>>>,
-    /// By the member and its address.
+    /// The connections kept between vote requests, by member and address.
     elections: Arc<Mutex<BTreeMap<(u64, String), Kept>>>,
     /// The log of the node, which says whether it may ask for votes, and where it reports members of another history.
     pub(super) voter: Option<(LogStore, mpsc::Sender<Fork>)>,
@@ -114,7 +114,7 @@ impl Network {
         self.heartbeats.lock().insert(member, Instant::now());
     }
 
-    /// Only the leader knows it.
+    /// Whether a member has answered no heartbeat in time for [`LATE`]. Only the leader knows this.
     pub(crate) fn is_late(&self, member: u64) -> bool {
         self.heartbeats.lock().get(&member).is_some_and(|last| last.elapsed() > LATE)
     }
@@ -133,7 +133,7 @@ pub(crate) struct Link {
     address: String,
     /// `None` before the first request, and while a request has no response.
     pub(super) connection: Option<Connection>,
-    /// Only a link for heartbeats has it.
+    /// When the last heartbeat was sent. `None` unless this is a link for heartbeats.
     pub(super) last_heartbeat: Option<Instant>,
     /// A connection attempt in progress.
     connecting: Option<Connecting>,
@@ -229,7 +229,7 @@ impl Link {
         self.outcome(response)
     }
 
-    /// The result of something that could take `limit`.
+    /// Converts the result of an operation with the timeout `limit` to an RPC result.
     pub(super) fn in_time<T>(
         &self,
         action: RPCTypes,
@@ -247,7 +247,7 @@ impl Link {
         Timeout { action, id, target, timeout }.into()
     }
 
-    /// openraft pauses after this error. It retries at once after a `Network` error.
+    /// An `Unreachable` error. openraft pauses after it, whereas it retries at once after a `Network` error.
     pub(super) fn unreachable(&self, text: &str) -> RpcError {
         let text = format!("node {} at {}: {text}", self.target, self.address);
         RPCError::Unreachable(Unreachable::from_string(text))

@@ -88,7 +88,7 @@ impl Link {
         last: Option<LogId>,
         limit: Duration,
     ) -> Option<Vote> {
-        // It changes nothing at the receiver, and the response to it contains the vote.
+        // A pre-vote changes nothing at the receiver, and its response contains the receiver's vote.
         let call = Call::PreVote(proto::VoteRequest {
             vote: Some(Vote::new(own.term, own.node_id).into()),
             last: last.map(Into::into),
@@ -108,7 +108,7 @@ impl Link {
         matches!(self.call(RPCTypes::Vote, limit, call).await, Ok(Outcome::Done(_)))
     }
 
-    /// The member's `vote`, in a form for which `leader` steps down if it is a later one.
+    /// Converts a member's `vote` so that `leader` steps down if the vote is newer.
     pub(super) fn deposing(&self, leader: LeaderId, vote: Vote) -> Vote {
         // This node was restored, and has forgotten that it asked for this vote. openraft steps down only for the vote
         // of another node (`VoteHandler::update_internal_server_state`), so it would neither lead nor let others.
@@ -175,7 +175,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         if self.skips_heartbeat() {
-            // No response confirms nothing (`HeartbeatWorker::do_run`).
+            // An empty stream confirms nothing to openraft (`HeartbeatWorker::do_run`).
             return future::ready(Ok(futures::stream::empty().boxed())).boxed();
         }
         future::ready(Ok(self.appends(input, option.hard_ttl()).boxed())).boxed()

@@ -34,7 +34,7 @@ use crate::wire::{self, proto, required};
 
 /// A snapshot transfer is aborted after this time without data.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-/// The leader has given up on an append that takes longer.
+/// The timeout of an append. After this time the leader has given up on it.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Upper limit for the time that a member asks the leader to spend on confirming a read.
 const READ_TIMEOUT_MAX: Duration = Duration::from_secs(30);
@@ -87,7 +87,7 @@ impl Handler {
         Ok(())
     }
 
-    /// `is_examined`: the last response on this connection has shown the log or the state.
+    /// Handles one request. `is_examined` says that the last response on this connection was an excerpt or a digest.
     async fn handle(
         &self,
         request: proto::Request,
@@ -141,7 +141,7 @@ impl Handler {
                 digest.ok_or_else(|| refusal(Reason::Unavailable, "this node is at another entry"))
             }
             Call::Discard(discard) if is_examined => self.discard(discard).await,
-            // It may be meant for an earlier process.
+            // Without a preceding comparison, the request may be meant for an earlier process.
             Call::Discard(_) => Err(invalid("discard")),
         }
     }
@@ -165,7 +165,7 @@ impl Handler {
         Ok(Outcome::Voted(Voted { vote, granted: reply.vote_granted, last, excerpt }))
     }
 
-    /// A member of another history would take its own state for the one at the index, so it gets none.
+    /// Returns the read index, only to followers: a diverged member would mistake its state for that at the index.
     async fn read_index(&self, from: u64, timeout_ms: u64) -> Result<Outcome, Refusal> {
         let limit = Duration::from_millis(timeout_ms).min(READ_TIMEOUT_MAX);
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(limit);
@@ -178,7 +178,7 @@ impl Handler {
         Ok(Outcome::ReadIndex(id.index))
     }
 
-    /// The leader says that this node has lost entries. From now on it does not vote without them.
+    /// Handles the leader's notice that this node has lost entries. The node does not vote until it has them again.
     async fn readmit(&self, request: proto::Readmission) -> Result<Outcome, Refusal> {
         let (vote, end) = (leader_vote(request.vote)?, LogId::from(required(request.end, "end")?));
         if !is_valid_id(&end) {
@@ -285,8 +285,8 @@ fn refusal(reason: Reason, text: impl Display) -> Refusal {
     Refusal { reason: reason.into(), text: text.to_string() }
 }
 
-/// Also closes the connection: the node has stopped and may have been restarted, or the rest of a
-/// snapshot would be taken for requests.
+/// A refusal that also closes the connection: the node has stopped and may have been restarted, or
+/// the rest of a snapshot would be mistaken for requests.
 fn closed(text: impl Display) -> Refusal {
     refusal(Reason::Closed, text)
 }

@@ -1,4 +1,4 @@
-//! Records how much of a log must be there, so that a start can tell a write that a crash has torn from a loss.
+//! Records how much of a log was acknowledged, so that a starting node can tell a torn write from lost data.
 //!
 //! The record is changed only after the sync that it describes, so it never claims too much. It is synced within a second
 //! after that, and no write waits for it. So a loss goes unnoticed here only if the disk damages the writes of that second
@@ -25,14 +25,14 @@ use crate::small_file;
 pub(super) const NAME: &str = "ACKNOWLEDGED";
 const MAGIC: &[u8; 8] = b"TorusAck";
 
-/// What must be there. The default is nothing.
+/// The part of the log that must survive a crash. The default requires nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Acknowledged {
     pub(super) sequence: u64,
     pub(super) manifest: ManifestEnd,
 }
 
-/// A place in the manifests. RocksDB deletes files because of the changes before it.
+/// A position in the manifests. RocksDB deletes files based on the changes before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ManifestEnd {
     pub(super) number: u64,
@@ -40,7 +40,7 @@ pub(super) struct ManifestEnd {
 }
 
 impl Acknowledged {
-    /// `None` if the file is missing or damaged. Versions up to 0.3.0 do not write it.
+    /// Reads the record. `None` if the file is missing or damaged. Versions up to 0.3.0 do not write it.
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
         let content = small_file::read(MAGIC, &dir.join(NAME))?.unwrap_or_default();
         let ([sequence, number, len], []) = content.as_chunks() else { return Ok(None) };
@@ -59,7 +59,7 @@ impl Acknowledged {
     }
 }
 
-/// The file of an open log.
+/// The file `ACKNOWLEDGED` of an open log.
 pub(super) struct AcknowledgedFile {
     file: File,
     written: Mutex<Acknowledged>,
@@ -67,7 +67,7 @@ pub(super) struct AcknowledgedFile {
 }
 
 impl AcknowledgedFile {
-    /// Creates the file if it is missing or damaged.
+    /// Opens the file, and creates it if it is missing or damaged.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let found = Acknowledged::read(dir)?;
         let nothing = Acknowledged::default();
@@ -75,7 +75,7 @@ impl AcknowledgedFile {
             nothing.store(dir)?;
         }
         let file = File::options().write(true).open(dir.join(NAME))?;
-        // A process that was killed may not have synced it.
+        // The content counts as unsynced, because a killed process may not have synced it.
         Ok(Self {
             file,
             written: Mutex::new(found.unwrap_or(nothing)),

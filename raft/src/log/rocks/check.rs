@@ -4,7 +4,7 @@
 //! one before it. So the shape of the end proves nothing. RocksDB reads each file up to the first damage, and the log is
 //! sound if that is enough. The check drops nothing that was acknowledged, so a damaged log is found again at every start.
 //!
-//! Versions up to 0.3.0 keep no record. Of what they have written, every write counts that another one has followed.
+//! Versions up to 0.3.0 keep no such record. In their logs, every write but the last counts as acknowledged.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -34,8 +34,8 @@ impl From<Damage> for io::Error {
     }
 }
 
-/// Opens a log for reading, after it has restored the files that follow from the others. `None` if it was never
-/// created. Damage is an error of the kind `InvalidData`.
+/// Opens a log for reading, after restoring the files that can be derived from the others. `None`
+/// if it was never created. Damage is an error of the kind `InvalidData`.
 pub(super) fn open_checked(lock: &Lock) -> io::Result<Option<DB>> {
     let dir = lock.dir();
     let recorded = Acknowledged::read(dir)?.unwrap_or_default();
@@ -48,7 +48,7 @@ pub(super) fn open_checked(lock: &Lock) -> io::Result<Option<DB>> {
     let db = open_manifest(dir, number, recorded.manifest)?;
     let wals = files.wals(first_wal(&db)?).map(|wal| fs::read(wal.path(dir)));
     let wals = wals.collect::<io::Result<Vec<_>>>()?;
-    // Each start begins a new manifest, so this tells whether the last one has kept the record.
+    // Each start begins a new manifest, so its number shows whether the last process maintained the record.
     let needed = match recorded.manifest.number == number {
         true => recorded.sequence,
         false => recorded.sequence.max(before_last_write(&wals)),
@@ -61,14 +61,14 @@ pub(super) fn open_checked(lock: &Lock) -> io::Result<Option<DB>> {
     Ok(Some(db))
 }
 
-/// Lets the check pass whatever is before the first damage.
+/// Resets the record, so that the check accepts whatever precedes the first damage.
 pub(super) fn expect_nothing(lock: &Lock) -> io::Result<()> {
     let number = restore_names(lock.dir())?.current.unwrap_or(0);
     Acknowledged { sequence: 0, manifest: ManifestEnd { number, len: 0 } }.store(lock.dir())
 }
 
-/// Gives files their names back that were deleted, or replaced by an empty one, as logrotate does. RocksDB ignores those
-/// that it had deleted itself.
+/// Restores files from their spares if they were deleted, or replaced by an empty file as logrotate
+/// does. RocksDB ignores restored files that it had deleted itself.
 ///
 /// If a file differs from its spare in another way, the check decides whether it has all that was acknowledged.
 fn restore_names(dir: &Path) -> io::Result<Files> {
@@ -85,7 +85,7 @@ fn restore_names(dir: &Path) -> io::Result<Files> {
     Files::list(dir)
 }
 
-/// RocksDB deletes a manifest only when the next one is in use, so a single one is the current one.
+/// The current manifest's number. RocksDB deletes one only when the next is in use, so a sole manifest is current.
 fn current_manifest(dir: &Path, files: &Files) -> io::Result<u64> {
     match (files.current, files.manifests().as_slice()) {
         (Some(number), _) => Ok(number),
@@ -98,7 +98,7 @@ fn current_manifest(dir: &Path, files: &Files) -> io::Result<u64> {
     }
 }
 
-/// Opens the log with the manifest `number`, without its torn end. RocksDB has no mode that drops that.
+/// Opens the log with the manifest `number`, and truncates a torn end of it. RocksDB has no mode that does so.
 fn open_manifest(dir: &Path, number: u64, recorded: ManifestEnd) -> io::Result<DB> {
     let path = Name::Manifest(number).path(dir);
     let bytes = fs::read(&path)?;

@@ -64,12 +64,12 @@ impl fmt::Display for Name {
 pub(super) struct Files {
     pub(super) names: BTreeSet<Name>,
     pub(super) spares: BTreeSet<Name>,
-    /// The number of the manifest in `CURRENT`, if that one is there.
+    /// The number of the manifest that `CURRENT` names, if that manifest exists.
     pub(super) current: Option<u64>,
 }
 
 impl Files {
-    /// A missing folder has no files.
+    /// Lists the files of a folder. A missing folder counts as empty.
     pub(super) fn list(dir: &Path) -> io::Result<Self> {
         let mut files = Self::default();
         for entry in if_present(fs::read_dir(dir))?.into_iter().flatten() {
@@ -99,14 +99,14 @@ impl Files {
     }
 }
 
-/// The right to change the folder of a log. RocksDB has a lock too, but only while it is open for writing.
+/// An exclusive lock on the folder of a log. RocksDB has a lock too, but only while it is open for writing.
 pub(super) struct Lock {
     dir: PathBuf,
     file: File,
 }
 
 impl Lock {
-    /// The error is of the kind `WouldBlock` if the log is open elsewhere.
+    /// Takes the lock. Fails with `WouldBlock` if the log is open elsewhere.
     pub(super) fn take(dir: &Path) -> io::Result<Self> {
         let file = File::open(dir)?;
         file.try_lock()?;
@@ -119,7 +119,7 @@ impl Lock {
 }
 
 impl Drop for Lock {
-    /// Closing the file is not enough while a child process that is just starting shares it.
+    /// Unlocks explicitly: closing the file is not enough while a starting child process shares it.
     fn drop(&mut self) {
         drop(self.file.unlock());
     }

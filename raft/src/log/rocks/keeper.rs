@@ -25,16 +25,16 @@ pub(super) struct Keeper {
     lock: Lock,
 }
 
-/// What was last seen of a file.
+/// The state of a file at the last check.
 struct Seen {
     len: u64,
-    /// Its length and its time of modification when it was last found intact.
+    /// The file's length and modification time when it was last found intact.
     verified: Option<(u64, SystemTime)>,
     has_spare: bool,
 }
 
 impl Keeper {
-    /// Must come before RocksDB changes anything, so that a torn manifest is never without a record.
+    /// Must be called before RocksDB changes anything, so that a torn manifest is never without a record.
     pub(super) fn new(lock: Lock) -> io::Result<Self> {
         let acknowledged = AcknowledgedFile::open(lock.dir())?;
         Ok(Self { acknowledged, seen: Mutex::default(), lock })
@@ -44,12 +44,12 @@ impl Keeper {
         self.lock.dir()
     }
 
-    /// All changes of `db` are synced.
+    /// Records that all changes of `db` are synced.
     pub(super) fn acknowledge(&self, db: &DB) -> io::Result<()> {
         self.acknowledged.update(|it| it.sequence = db.latest_sequence_number())
     }
 
-    /// Returns whether all files are there. One may also seem to be missing because RocksDB is just replacing it.
+    /// Maintains the files, and returns whether all exist. One may also seem missing while RocksDB replaces it.
     pub(super) fn tend(&self, db: &DB) -> io::Result<bool> {
         let (dir, files) = (self.dir(), Files::list(self.dir())?);
         let mut seen = self.seen.lock();
@@ -113,13 +113,13 @@ fn needed<'a>(
 }
 
 impl Seen {
-    /// Gives the file its spare name. The log works without that, as some file systems have no hard links.
+    /// Starts to track a file and creates its spare, which is optional: some file systems have no hard links.
     fn first(dir: &Path, name: Name) -> Self {
         let (path, spare) = (name.path(dir), name.spare(dir));
         let inode = |path: &Path| path.metadata().map(|found| found.ino());
         let linked = inode(&path).and_then(|own| match inode(&spare) {
             Ok(found) if found == own => Ok(()),
-            // Copying the folder may have made it a separate file.
+            // Copying the folder may have turned the spare into a separate file.
             Ok(_) => fs::remove_file(&spare).and_then(|()| fs::hard_link(&path, &spare)),
             Err(_) => fs::hard_link(&path, &spare),
         });
@@ -129,17 +129,17 @@ impl Seen {
         Self { len: 0, verified: None, has_spare: linked.is_ok() }
     }
 
-    /// Whether the file is still there under its names, with all that it had.
+    /// Checks again that the file exists under its names and has lost no content.
     fn again(&mut self, dir: &Path, name: Name) -> io::Result<bool> {
         let path = name.path(dir);
         let Some(found) = if_present(fs::metadata(&path))? else { return Ok(false) };
         let (mut kept, version) = (found.len(), Some((found.len(), found.modified()?)));
-        // If somebody empties a file, RocksDB's next write gives it its length back, with zeros.
+        // If a file is truncated, RocksDB's next write restores its length, with zeros.
         if !matches!(name, Name::Table(_)) && version != self.verified {
             kept = intact_len(&if_present(fs::read(path))?.unwrap_or_default()) as u64;
             self.verified = version.filter(|_| kept == found.len());
         }
-        // The last write may be in progress, so it has to be intact only the next time.
+        // The last write may be in progress, so it has to be intact only at the next check.
         let is_whole = kept >= self.len;
         self.len = self.len.max(found.len());
         Ok(is_whole && (name.spare(dir).exists() || !self.has_spare))

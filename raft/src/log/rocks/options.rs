@@ -25,7 +25,7 @@ pub(super) fn options() -> Options {
     options.set_paranoid_checks(true);
     // All tables stay open, so they can still be copied when their files were deleted.
     options.set_max_open_files(-1);
-    // The manifest is read after each change.
+    // Keep the manifest small, because it is read after each change.
     options.set_max_manifest_file_size(1 << 20);
     // The meta family is written rarely. Without a limit, its memtable would keep old log files
     // from being deleted.
@@ -57,7 +57,7 @@ fn family(cache: &Cache) -> Options {
     options
 }
 
-/// Takes no lock, and changes nothing.
+/// Opens the log read-only. Takes no lock, and changes nothing.
 pub(super) fn open_for_reading(dir: &Path) -> io::Result<DB> {
     // A crash may have come before the column families were created.
     let families = DB::list_cf(&options(), dir).map_err(with_kind)?;
@@ -71,8 +71,8 @@ pub(super) fn first_wal(db: &DB) -> io::Result<u64> {
     first.ok_or_else(|| io::Error::other("RocksDB does not name its first write-ahead log"))
 }
 
-/// The error with the kind of its cause, on which the next step depends. RocksDB names the cause only in the text
-/// (`Status::ToString` in `util/status.cc`).
+/// Converts a RocksDB error to an I/O error of the matching kind, which callers act on. RocksDB
+/// names the cause only in the text (`Status::ToString` in `util/status.cc`).
 pub(super) fn with_kind(error: torus_rocksdb::Error) -> io::Error {
     let says = |text| error.as_ref().contains(text);
     let kind = if says("No space left on device") {
@@ -92,7 +92,7 @@ pub(super) fn with_kind(error: torus_rocksdb::Error) -> io::Error {
     io::Error::new(kind, error)
 }
 
-/// For an error of reading a log: a bad sector has lost its content too. RocksDB passes on only the text of `EIO`.
+/// Treats `EIO` from reading a log as damage: a bad sector has lost its content. RocksDB passes on only its text.
 pub(super) fn unreadable_is_damaged(error: io::Error) -> io::Error {
     match error.to_string().contains("Input/output error") {
         true => io::Error::new(ErrorKind::InvalidData, error),
