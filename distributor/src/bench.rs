@@ -36,7 +36,7 @@ pub fn frames(criterion: &mut Criterion) {
     }
 }
 
-/// Finds the peers of blocks, and prepares that, in rings of ten and of a thousand peers.
+/// Measures building a placer and looking up the peers of blocks, in rings of ten and of a thousand peers.
 pub fn ring(criterion: &mut Criterion) {
     let Some(volume) = VolumeId::new(1) else { return };
     let mut group = criterion.benchmark_group("ring");

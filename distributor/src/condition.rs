@@ -1,4 +1,4 @@
-//! Whether a store can be relied on. `disk` and `stamp` find that out, and the keeper acts on it.
+//! Whether a store can be relied on. `disk` and `stamp` determine that, and the keeper acts on it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,16 +8,16 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use crate::Refusal;
 
-/// What is tried.
+/// A disk operation that a background task asks the keeper to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attempt {
     Read,
     Sync,
-    /// Makes everything durable, and then this stamp.
+    /// Syncs the store, and then saves this stamp.
     Stamp(u64),
     /// Raises a fence that the store may have forgotten.
     Fence(VolumeId, Epoch),
-    /// Stores the fences, which were lost and have been learnt again.
+    /// Stores the fence table after it was lost and relearnt from the metadata.
     StoreFences,
     StartIntentLog,
     RecordSyncedLengths,
@@ -47,7 +47,7 @@ impl Usability {
         *self.0.borrow()
     }
 
-    /// Returns when the disk is stalled, or when it is not.
+    /// Waits until the disk is stalled (`true`) or usable (`false`).
     pub(crate) async fn wait_until(&self, is_stalled: bool) {
         let mut state = self.0.subscribe();
         // The sender lives as long as `self`.
@@ -66,9 +66,9 @@ impl Usability {
     }
 }
 
-/// What a keeper knows about the age of its store.
+/// The stamp of a store, and whether it was checked against the metadata.
 pub(crate) struct Standing {
-    /// The one that is on the disk.
+    /// The stamp that is on the disk.
     pub(crate) stamp: AtomicU64,
     is_checked: AtomicBool,
     pub(crate) promised: Notify,
@@ -87,7 +87,7 @@ impl Standing {
         self.is_checked.load(Ordering::Acquire).then_some(()).ok_or(Refusal::Unchecked)
     }
 
-    /// The store has something now that it must not forget after its next sync.
+    /// Signals that the store has accepted a flush, a seal or a fence, so that its stamp must be raised.
     pub(crate) fn note_promise(&self) {
         self.promised.notify_one();
     }

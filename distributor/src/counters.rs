@@ -1,4 +1,4 @@
-//! What a peer has done since its start.
+//! Counters of a peer's activity since its start.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use torus_blockstore::ScrubPosition;
 use torus_metadata_core::Latency;
 
-/// The work of the store.
+/// Counters of the store's operations.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StoreCounters {
-    /// Appends and whole blocks, without their syncs.
+    /// The latency of appends and of writes of whole blocks, without their syncs.
     pub writes: Latency,
     pub syncs: Latency,
-    /// Requests that the disk has failed.
+    /// The number of requests that failed with a disk error.
     pub errors: u64,
     /// Damaged copies that were found, by a scrub or by a reader.
     pub damaged: u64,
@@ -20,17 +20,17 @@ pub struct StoreCounters {
     pub(crate) scrub: ScrubPosition,
 }
 
-/// The data connections that others have made to this peer.
+/// Counters of a peer's incoming data connections.
 #[derive(Debug, Default)]
 pub struct Traffic {
     pub connections: Count,
-    /// Requests without a reply.
+    /// The number of requests that have no reply yet.
     pub queue: Count,
     pub received_bytes: Count,
     pub sent_bytes: Count,
 }
 
-/// A number that threads share.
+/// A counter that threads share.
 #[derive(Debug, Default)]
 pub struct Count(AtomicU64);
 

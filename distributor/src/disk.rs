@@ -1,6 +1,6 @@
-//! Watches the disk of a store. A disk may neither work nor report an error: a failing one can keep a
-//! request for hours, and so does a suspended or full volume below the file system. It may also fail to
-//! read anything, which no write notices.
+//! Watches the disk of a store. A disk can hang without reporting an error: a failing one can keep
+//! a request for hours, and so can a suspended or full volume below the file system. It may also
+//! fail to read anything, which no write notices.
 //!
 //! The disk is read and synced every few seconds, also while nobody uses it. As long as that does not work,
 //! the peer counts as down: its session ends, and its server closes all connections. So its blocks are copied to
@@ -15,9 +15,9 @@ use crate::{Attempt, Keeper, Refusal, Stall};
 
 /// The pause between two attempts.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A disk that takes longer to read a sector is of no use to clients: their requests time out.
+/// The timeout for reading a sector. A slower disk is of no use to clients: their requests time out.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// A sync may have to write much data first.
+/// The timeout for a sync, which may have to write much data first.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Watches the disk of `keeper`. `attempt` must call [`Keeper::attempt`], and wait while the disk hangs.
@@ -37,7 +37,7 @@ pub(crate) async fn watch(
     }
 }
 
-/// Waits for an attempt, however long it takes. The disk is stalled from `limit` on.
+/// Waits for an attempt, however long it takes. Marks the disk as stalled once `limit` has passed.
 async fn within(
     limit: Duration,
     attempt: impl Future<Output = Result<(), Refusal>>,

@@ -21,7 +21,7 @@ type Chunk = [u8; CHUNK as usize];
 /// The same chunks of different pieces of one block.
 pub(crate) type Sources = BTreeMap<Piece, Bytes>;
 
-/// All pieces of a block. `None` if the parity does not give the data back, which would be a fault of this machine.
+/// Encodes a block into pieces. `None` if the parity does not reproduce the data, which means this machine is faulty.
 pub(crate) fn cut(code: ErasureCode, content: &[u8], block_size: u32) -> Option<Vec<Bytes>> {
     let mut padded = vec![0; block_size as usize];
     padded.get_mut(..content.len())?.copy_from_slice(content);

@@ -74,13 +74,13 @@ pub enum PeerError {
     /// The peer is up, but the request timed out. It may still be executed.
     #[error("the request timed out")]
     TooSlow,
-    /// Its disk has failed or hangs. That is no news of its copies, which may be intact.
+    /// The peer's disk has failed or hangs. This says nothing about its copies, which may be intact.
     #[error("the peer cannot use its store")]
     StoreDown,
 }
 
 impl PeerError {
-    /// Whether it says nothing about what the peer has.
+    /// Whether the error leaves it unknown what the peer stores.
     pub(crate) fn is_silence(&self) -> bool {
         match self {
             Self::Refused(refusal) => matches!(refusal, Refusal::ShuttingDown | Refusal::Unchecked),

@@ -1,4 +1,4 @@
-//! Gets some answers from several sources, without waiting long for a slow one.
+//! Hedged requests: collects answers from several sources, without waiting long for a slow one.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,17 +13,17 @@ use crate::PeerError;
 /// The time without a reply after which another peer is tried too.
 pub(crate) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
-/// One read in so many may ask a second peer earlier, as in Dean and Barroso, "The Tail at Scale" (2013).
+/// On average, one in this many reads may ask a second peer early, as in Dean and Barroso, "The Tail at Scale" (2013).
 const READS_PER_HEDGE: u32 = 20;
-/// So many may do it at once.
+/// The largest burst of early hedges.
 const HEDGES_MAX: u32 = 64;
 
-/// When a read that should take `expected` asks a second peer, if the [`Budget`] allows it.
+/// The delay after which a read that should take `expected` asks a second peer, if the [`Budget`] allows it.
 pub(crate) fn early_delay(expected: Duration) -> Duration {
     (4 * expected).clamp(Duration::from_millis(10), HEDGE_DELAY)
 }
 
-/// Keeps early hedges from adding to an overload. It counts the reads that have yet to pay for past ones.
+/// Limits early hedges, so that they do not add to an overload. Holds a debt that hedges raise and reads reduce.
 #[derive(Debug, Default)]
 pub(crate) struct Budget(AtomicU32);
 
@@ -42,7 +42,7 @@ impl Budget {
 /// Data could not be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Miss {
-    /// A peer that may have helped, and did not answer.
+    /// A peer that may have the data, but did not answer.
     pub(crate) silent: Option<PeerId>,
 }
 
@@ -52,7 +52,7 @@ impl Miss {
     }
 }
 
-/// The results of the first `needed` attempts that succeed. So many run at once, and one more after each delay.
+/// The first `needed` successful results. Runs that many attempts at once, and one more after each hedge delay.
 pub(crate) async fn gather<T, F: Future<Output = Result<T, Miss>>>(
     needed: usize,
     attempts: Vec<F>,

@@ -9,27 +9,27 @@ use torus_metadata_core::{BlockForm, Ring, RingMember, Volume};
 
 use crate::Usage;
 
-/// The most of its usable space that a host has filled with a volume that it attracts.
+/// A host attracts a volume only if at most this fraction of its usable space is filled afterwards.
 const ATTRACTING_MAX: f64 = 0.70;
-/// From this part on, it gives up a volume.
+/// A host gives up a volume when this fraction of its usable space is filled.
 const RELEASING_MIN: f64 = 0.85;
 
-/// Knows how full the members of a ring are.
+/// Chooses the homes of volumes by how full the members of a ring are.
 #[derive(Debug)]
 pub struct HomePlanner<'a> {
     pub ring: &'a Ring,
-    /// Those of the peers that answer.
+    /// The space usage of the peers that answer.
     pub usages: BTreeMap<PeerId, Usage>,
 }
 
 impl HomePlanner<'_> {
-    /// Whether a host can become the home of a volume, after it has taken `promised` bytes of others.
+    /// Whether a host can become the home of a volume, after `promised` bytes of other volumes have moved there.
     pub fn has_room(&self, host: &str, volume: &Volume, promised: u64) -> bool {
         let fill = |layout: &Layout, bytes| {
             self.fill(self.ring.members_on(host, layout), promised + bytes)
         };
         let (lacking, has_cold_data) = (self.lacking(volume), volume.classes.has_cold_data());
-        // The metadata does not say how much is young.
+        // The metadata does not say how much data is young, so assume a tenth if there is cold data.
         let young =
             fill(&volume.layout(self.ring), if has_cold_data { lacking / 10 } else { lacking });
         let cold = match volume.final_form(self.ring) {
@@ -42,7 +42,7 @@ impl HomePlanner<'_> {
             && (fits || self.is_everywhere(volume))
     }
 
-    /// The new homes of those of the volumes whose clients are on a host with room.
+    /// The new homes for the volumes whose clients are on a host with room.
     pub fn attract<'v>(
         &self,
         volumes: impl Iterator<Item = &'v Volume>,
@@ -58,7 +58,7 @@ impl HomePlanner<'_> {
         moves
     }
 
-    /// The largest following volume of each host that is too full, if the others have more room. A single copy keeps its home.
+    /// Picks the largest client-following volume of each overfull host, if others have more room. Single copies stay.
     pub fn release<'v>(&self, volumes: impl Iterator<Item = &'v Volume>) -> BTreeSet<VolumeId> {
         let burdens = |volume: &'v Volume| {
             let (host, layout) = (volume.home_host()?, volume.layout(self.ring));
@@ -92,7 +92,7 @@ impl HomePlanner<'_> {
         BTreeSet::from_iter(suiting.map(RingMember::host)).len() as u64
     }
 
-    /// The part of their usable space that members would have filled with `more` bytes. `None` if none of them answers.
+    /// The filled fraction of the usable space of `members` after adding `more` bytes. `None` if none answers.
     fn fill<'m>(&self, members: impl Iterator<Item = &'m RingMember>, more: u64) -> Option<f64> {
         let (mut room, mut usable) = (0.0, 0.0);
         for usage in members.filter_map(|it| self.usages.get(&it.peer)) {

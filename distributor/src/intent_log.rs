@@ -9,20 +9,20 @@ use torus_metadata_core::{FeatureLevel, MetadataService, Queries};
 
 use crate::{Attempt, Keeper, Refusal};
 
-/// The longest pause. Under many flushes, the log is half full sooner.
+/// The longest pause between write-backs. With many flushes, a half-full log triggers one sooner.
 const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(3);
-/// A cluster may stay at an older level for weeks.
+/// The pauses between polls of the feature level. A cluster may stay at an older level for weeks.
 const LEVEL_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 /// The pause after the file system had no room for the log.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Never returns. `attempt` must call [`Keeper::attempt`].
+/// Starts the intent log and writes it back, forever. `attempt` must call [`Keeper::attempt`].
 pub(crate) async fn tend_log(
     keeper: &Keeper,
     metadata: &dyn MetadataService,
     attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>>,
 ) {
-    // Until then, the daemon can go back to a version that does not know the format.
+    // Until the cluster has the level, the daemon may be downgraded to a version that does not know the format.
     let wait_for = |level| {
         let has_level =
             move || async move { metadata.level().await.ok().filter(|it| *it >= level).ok_or(()) };
@@ -50,7 +50,7 @@ pub(crate) async fn tend_log(
     let write_back = async {
         loop {
             let _ = timeout(WRITE_BACK_INTERVAL, keeper.write_back_due()).await;
-            // The keeper logs an error, and gives up the store.
+            // On an error, the keeper logs it and marks the store as failed.
             drop(attempt(Attempt::WriteBack).await);
         }
     };

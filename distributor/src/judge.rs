@@ -1,7 +1,7 @@
 //! Decides which peers a client avoids. Pure.
 //!
-//! A peer is compared only with its *witnesses*: the peers of its class on other hosts that are well and were used
-//! of late. If those are slow too, the cause is the load or this client, and nobody is blamed.
+//! A peer is compared only with its *witnesses*: the healthy, recently used peers of its class on other hosts. If those
+//! are slow too, the cause is the load or this client, and no peer is avoided.
 //!
 //! A verdict is a preference. The [placement](crate::pool) still uses an avoided peer if it needs one. Reads get no
 //! verdict: they go where the expected wait is short, which costs no copy.
@@ -25,21 +25,21 @@ const SLOW_FACTOR: u32 = 5;
 const PERIOD: Duration = Duration::from_secs(5);
 /// No peer is avoided for a shorter wait than this.
 pub(crate) const TOLERATED: Duration = Duration::from_millis(20);
-/// A peer is silent if for this long, its answers are further apart than this many times the worst time of its witnesses.
+/// A peer is silent if for this long, its answers are `SILENT_FACTOR` times its witnesses' worst latency apart.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 const SILENT_FACTOR: u32 = 4;
-/// The first probation. It doubles with each relapse.
+/// The length of the first probation. It doubles with each relapse.
 const PROBATION_MIN: Duration = Duration::from_secs(5);
-/// The longest one. A peer that has been well for as long starts afresh.
+/// The longest probation. A peer that has been healthy for this long starts again with the shortest.
 const PROBATION_MAX: Duration = Duration::from_secs(600);
-/// A probation ends with so many good probes in a row.
+/// The number of consecutive good probes that is needed to end a probation.
 const GOOD_PROBES: u32 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
-    /// It works, but holds up the others.
+    /// The peer works, but delays the others.
     Suspect,
-    /// It has failed a request.
+    /// The peer has failed a request.
     Out,
 }
 
@@ -51,15 +51,15 @@ pub(crate) enum Probe {
     Failed,
 }
 
-/// How good a witness one peer is for another.
+/// How comparable a witness is to the peer that is judged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Likeness {
     Same,
-    /// It is on the client's host, so it does not suffer from a full link.
+    /// The witness is on the client's host and the peer is not, so a saturated link does not slow the witness.
     Nearer,
 }
 
-/// Gets a peer and a witness. `None` if they cannot be compared.
+/// A function that compares a peer with a witness. It returns `None` if they are not comparable.
 pub(crate) type Alike<'a> = &'a dyn Fn(PeerId, PeerId) -> Option<Likeness>;
 
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ pub(crate) struct Judge {
 struct Record {
     reads: Gauge,
     writes: Gauge,
-    /// The highest usual time of its witnesses in its present period, which is long if it gets few writes.
+    /// The witnesses' highest usual latency in the peer's current period, which is long if it gets few writes.
     yardstick: Option<Duration>,
     probation: Option<Probation>,
     /// The end and the length of the last probation.
@@ -82,7 +82,7 @@ struct Record {
 #[derive(Debug)]
 struct Probation {
     verdict: Verdict,
-    /// The probation is counted from here.
+    /// The time of the last failure, from which the probation is counted.
     last_failure: Instant,
     length: Duration,
     good_probes: u32,
@@ -91,7 +91,7 @@ struct Probation {
 }
 
 impl Record {
-    /// The replies to reads fill the link too.
+    /// The worst recent latency. Reads count too, because their replies also fill the link.
     fn worst(&self, now: Instant) -> Duration {
         self.writes.worst(now).max(self.reads.worst(now))
     }
@@ -123,8 +123,8 @@ impl Judge {
         self.period_began = Some(now);
         let mut active = Vec::from_iter(self.active(now));
         active.sort_by_key(|(_, it)| Reverse(it.writes.last_answer()));
-        // Of many witnesses, one is always busy. So only two of each likeness count: the last to answer.
-        // A peer with only an open request may have times from before the load.
+        // Among many witnesses, one is always busy. So only the two of each likeness that answered
+        // last count. A peer with only an open request may have latencies from before the load.
         let usual = |peer| {
             let with = |likeness| {
                 active
@@ -147,7 +147,7 @@ impl Judge {
     pub(crate) fn is_silent(&self, peer: PeerId, alike: Alike<'_>, now: Instant) -> bool {
         let Some(record) = self.peers.get(&peer) else { return false };
         let worst = self.witnesses(peer, alike, now).map(|it| it.worst(now)).max();
-        // Only an equal can show that a trickle of answers is not due to the link of this host.
+        // Only a witness that is equally far away can show that slow answers are not due to this host's link.
         let equal = |peer, other| alike(peer, other).filter(|it| *it == Likeness::Same);
         let has_equal = self.witnesses(peer, &equal, now).next().is_some();
         let gap =
@@ -172,7 +172,7 @@ impl Judge {
         record.probation.replace(probation).is_none()
     }
 
-    /// Returns whether the probation is over.
+    /// Records the result of a probe. Returns whether the probation is over.
     pub(crate) fn probed(&mut self, peer: PeerId, probe: Probe, now: Instant) -> bool {
         let record = self.peers.entry(peer).or_default();
         let Some(probation) = &mut record.probation else { return true };
@@ -207,7 +207,7 @@ impl Judge {
         probation.is_some_and(|it| it.good_probes >= GOOD_PROBES)
     }
 
-    /// The avoided peers. The one that has failed last comes first.
+    /// The avoided peers. Those without a good probe since their failure come first, then the most recently failed.
     pub(crate) fn avoided(&self) -> Vec<(PeerId, Verdict)> {
         let all = self.peers.iter().filter_map(|(peer, it)| Some((*peer, it.probation.as_ref()?)));
         let mut all: Vec<_> = all.collect();
@@ -223,7 +223,7 @@ impl Judge {
         }
     }
 
-    /// The peers that are well and were used of late.
+    /// The peers that are not on probation and were written to recently.
     fn active(&self, now: Instant) -> impl Iterator<Item = (PeerId, &Record)> {
         let all = self.peers.iter().map(|(peer, it)| (*peer, it));
         all.filter(move |(_, it)| it.probation.is_none() && it.writes.idle_for(now) <= MEMORY)

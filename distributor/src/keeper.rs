@@ -80,7 +80,7 @@ pub struct Keeper {
     suspected: Notify,
     /// Corrupt blocks that could not be repaired.
     damaged: Mutex<BTreeMap<BlockRef, Damage>>,
-    /// Only the fields about rebalancing are used. Its ring is the one that the count is for.
+    /// The progress of rebalancing. Only those fields are used; `ring` is the version that the count is valid for.
     progress: Mutex<Status>,
     growth: Mutex<Growth>,
     read_ends: Mutex<prefetch::ReadEnds>,
@@ -91,7 +91,7 @@ pub struct Keeper {
     usability: Usability,
     pub(crate) standing: Standing,
     pub(crate) client_load: ClientLoad,
-    /// How often a copy was sealed or put.
+    /// The number of times that a copy was sealed or put.
     completed: AtomicU64,
     counters: Mutex<StoreCounters>,
 }
@@ -128,12 +128,12 @@ impl Keeper {
         self.standing.set_checked(false);
     }
 
-    /// Changes when blocks come, go or are sealed, also if their number stays the same.
+    /// A value that changes when blocks are added, deleted or sealed, even if their number stays the same.
     pub(crate) fn inventory(&self) -> (u64, u64) {
         (self.store.stored_blocks(), self.completed.load(Ordering::Acquire))
     }
 
-    /// Requests wait for the result, so keep it for a moment only.
+    /// Locks the counters. Requests wait for this lock, so hold it only briefly.
     pub fn counters(&self) -> MutexGuard<'_, StoreCounters> {
         self.counters.lock()
     }
@@ -256,7 +256,7 @@ impl Keeper {
         if append.epoch == REPAIR_EPOCH {
             return Err(Refusal::Invalid);
         }
-        // Without any data, an idle writer asks whether the block is still there.
+        // An empty append without a sync is no load: an idle writer only checks that the block still exists.
         if append.sync || append.data.iter().any(|part| !part.is_empty()) {
             self.client_load.add_requests(1);
         }
@@ -451,7 +451,7 @@ impl Keeper {
         }
     }
 
-    /// Notes how full the store is, for its rate of growth.
+    /// Samples the usage of the store, for its growth rate.
     pub(crate) fn record_usage(&self) {
         self.growth.lock().record(self.store.used_blocks(), Instant::now());
     }
@@ -506,7 +506,7 @@ impl Keeper {
         content::read(&*self.store, block, ranges, true)
     }
 
-    /// `None` if only the page cache may be used and something is not in it.
+    /// Reads ranges of several blocks. `None` if `only_cached` is set and some data is not in the page cache.
     pub(crate) fn read_many(
         &self,
         ranges: &[(BlockRef, ByteRange)],

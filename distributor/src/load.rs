@@ -1,5 +1,5 @@
-//! How much of the time clients wait for this peer. Rebuilds give way only to clients that wait a lot: because they are
-//! busy, or because the rebuild has slowed them down. The moves of cold data give way to all but nearly idle clients.
+//! Measures how much of the time clients wait for this peer. Rebuilds yield only to clients that wait a lot, because
+//! they are busy or because the rebuild has slowed them down. Moves of cold data yield unless clients are nearly idle.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,17 +7,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// What a request counts as, apart from its wait for the disk.
+/// The waiting time that is charged for each request, in addition to its wait for the disk.
 const REQUEST_MICROS: u64 = 100;
 /// Clients may wait for a fifth of the time, and for this long in addition, before they count as held up.
 const SHARE: u32 = 5;
 const BURST: Duration = Duration::from_millis(40);
-/// With a fiftieth of the time, they count as active.
+/// Clients count as active if they wait for more than a fiftieth of the time.
 const ACTIVE_SHARE: u32 = 50;
 
 #[derive(Debug, Default)]
 pub(crate) struct ClientLoad {
-    /// Since the start.
+    /// The total waiting time of clients since the start.
     waited_micros: AtomicU64,
     held_up: Mutex<Seen>,
     active: Mutex<Seen>,
@@ -47,7 +47,7 @@ impl ClientLoad {
         self.look(&mut self.held_up.lock(), SHARE)
     }
 
-    /// The same while they are active.
+    /// A number that grows with each call while clients are active.
     pub(crate) fn activity(&self) -> u64 {
         self.look(&mut self.active.lock(), ACTIVE_SHARE)
     }

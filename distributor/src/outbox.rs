@@ -37,7 +37,7 @@ pub(crate) struct Outbox {
     /// Wakes the connection's task when the socket is writable.
     writable: Arc<Writable>,
     broken: CancellationToken,
-    /// A task will write all that is queued until it clears this.
+    /// Set while a task is scheduled to flush. It writes everything that is queued until it clears this flag.
     is_deferred: AtomicBool,
 }
 
@@ -103,12 +103,12 @@ impl Outbox {
         }
     }
 
-    /// Has `runtime` flush, after the tasks that are ready there.
+    /// Schedules a flush on `runtime`, after the tasks that are ready there.
     pub(crate) fn flush_on(self: &Arc<Self>, runtime: &Handle) {
         if !self.is_deferred.swap(true, Ordering::SeqCst) {
             let this = Arc::clone(self);
             runtime.spawn(async move {
-                // A new task would run next (the LIFO slot in the documentation of `tokio::runtime`).
+                // Otherwise this new task would run first (the LIFO slot in the documentation of `tokio::runtime`).
                 tokio::task::yield_now().await;
                 this.flush_when_writable();
             });
@@ -130,7 +130,7 @@ impl Outbox {
         }
     }
 
-    /// Continues writing whenever the socket becomes writable, until the connection breaks. A `helper` does that work.
+    /// Continues writing whenever the socket becomes writable, on `helper` if given, until the connection breaks.
     pub(crate) async fn run(self: &Arc<Self>, helper: Option<&Handle>) {
         loop {
             tokio::select! {

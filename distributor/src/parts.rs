@@ -1,6 +1,6 @@
 //! The parts of a block that peers have, copies and pieces: how to find them, and how to get the block from them.
 //!
-//! Only the peers know in which form a block is stored. The settings of its volume say what that should become.
+//! Only the peers know in which form a block is stored. The settings of its volume only say which form it should have.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,11 @@ use crate::{Peers, Request, Response, erasure};
 pub struct Part {
     pub name: BlockRef,
     pub peer: PeerId,
-    /// That of the whole block. `None` for a copy that is not sealed.
+    /// The seal of the whole block. `None` for a copy that is not sealed.
     pub seal: Option<Seal>,
 }
 
-/// What some peers have of one block.
+/// The parts of one block that a set of peers has reported.
 #[derive(Clone, Debug, Default)]
 pub struct Parts {
     pub found: Vec<Part>,
@@ -32,7 +32,7 @@ pub struct Parts {
 }
 
 impl Parts {
-    /// Asks peers what they have of these blocks. It needs feature level 9.
+    /// Asks peers which parts of these blocks they have. Needs feature level 9.
     pub async fn ask(
         peers: &dyn Peers,
         asked: &[PeerId],
@@ -88,7 +88,7 @@ impl Part {
         self.name.piece().is_none()
     }
 
-    /// Its bytes, if they are intact. A piece is verified by its peer.
+    /// Fetches the bytes of the part, if they are intact. A piece is verified by its peer.
     pub(crate) async fn fetch(self, peers: &dyn Peers) -> Result<Bytes, Miss> {
         let answer = peers.request(self.peer, Request::Fetch { block: self.name }).await;
         match answer.map_err(|error| Miss::of(self.peer, &error))? {
@@ -102,7 +102,7 @@ impl Part {
     }
 }
 
-/// Whether parts with the same seal give their block.
+/// Whether these parts, which have the same seal, are enough to reconstruct their block.
 pub(crate) fn are_enough(parts: &[Part]) -> bool {
     parts.iter().any(Part::is_copy) || readable_codes(parts).next().is_some()
 }
@@ -122,7 +122,7 @@ pub(crate) fn pieces_of(
     })
 }
 
-/// The content of a block from its parts with this seal, and checked against it. Copies come first, the local one before others.
+/// Reconstructs a block from its parts and checks it against `seal`. Tries the local copy first, then other copies.
 pub(crate) async fn assemble(peers: &dyn Peers, parts: &[Part], seal: Seal) -> Result<Bytes, Miss> {
     let mut copies: Vec<Part> = parts.iter().copied().filter(Part::is_copy).collect();
     copies.sort_by_key(|copy| Some(copy.peer) != peers.local());
@@ -133,7 +133,7 @@ pub(crate) async fn assemble(peers: &dyn Peers, parts: &[Part], seal: Seal) -> R
     first(attempts).await
 }
 
-/// One piece, from any of the peers that have it.
+/// Fetches one piece from any of the peers that have it.
 pub(crate) async fn fetch_piece(
     peers: &dyn Peers,
     parts: &[Part],

@@ -25,14 +25,14 @@ pub struct PathProber {
     identity: Identity,
     host: String,
     view: View,
-    /// By the peer and its address.
+    /// The probed paths, by peer and address.
     paths: BTreeMap<(PeerId, String), (Echo, History)>,
     next: Instant,
     level: FeatureLevel,
 }
 
 impl PathProber {
-    /// For the daemon at `address`.
+    /// Creates the prober for the daemon at `address`.
     pub fn new(identity: Identity, address: &str, view: View) -> Self {
         view.start();
         let (host, paths) = (host_of(address).to_owned(), BTreeMap::new());
@@ -43,7 +43,7 @@ impl PathProber {
     fn targets(&self) -> Vec<(PeerId, String)> {
         let peers = self.view.read().peers.clone().unwrap_or_default();
         let mut peers: Vec<&Peer> = peers.values().collect();
-        // The last one of each host stands for it.
+        // The last peer of each host represents it, so sort the present ones last.
         peers.sort_by_key(|it| matches!(it.presence, Presence::Present(_)));
         let mut hosts: BTreeMap<_, _> = peers.into_iter().map(|it| (it.host(), it)).collect();
         if hosts.remove(&*self.host).is_some_and(|it| it.id != self.identity.peer) {
@@ -70,7 +70,7 @@ impl Worker for PathProber {
         if targets.is_empty() && self.paths.is_empty() {
             return Ok(());
         }
-        // After a failure, the next probes would come late.
+        // Errors only postpone the run. After a failed run, the next probes would come late.
         let postponed = |error| Setback::Postponed(chain(&error));
         if self.level < FeatureLevel::SYMPTOMS {
             self.level = self.view.service().level().await.map_err(postponed)?;

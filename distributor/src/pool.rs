@@ -258,7 +258,7 @@ impl BlockPool for Distributor {
         let answer = self.shared.peers.request(peer, Request::SyncedLength(block));
         Box::pin(async move {
             match answer.await {
-                // A peer before level 11 records none.
+                // Peers before feature level 11 record no synced lengths.
                 Err(PeerError::Refused(Refusal::Invalid)) => Ok(None),
                 answer => accepted(peer, answer, |response| match response {
                     Response::SyncedLength(length) => Some(length),

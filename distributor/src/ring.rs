@@ -84,7 +84,7 @@ impl Placer {
         self.ring.members.iter().any(|member| member.peer == peer && member.is_away)
     }
 
-    /// Whether that holds for any member.
+    /// Whether any member is away.
     pub(crate) fn has_absentees(&self) -> bool {
         self.ring.members.iter().any(|member| member.is_away)
     }
@@ -138,8 +138,9 @@ impl Placer {
         self.order(block, is_wanted, layout).take(copies).collect()
     }
 
-    /// The peers that should have a sealed block. A member may be away for the sake of other layouts, although this one has no
-    /// substitute for it. Then it comes last. So its copy counts as missing, and no host or zone fills up with second copies.
+    /// The peers that should have a sealed block. A member may be marked away for the sake of other
+    /// layouts, although this layout has no substitute for it. It is then listed last, so that its
+    /// copy counts as missing, and no host or zone fills up with second copies.
     pub fn targets(&self, block: &BlockRef, layout: &Layout) -> Vec<PeerId> {
         let mut peers = self.places_in(block, &BTreeSet::new(), layout);
         let mut all = self.awaited.lock();
@@ -227,7 +228,7 @@ fn spread(
     let shared = |chosen: &[usize], at: usize| {
         chosen.iter().map(|&it| levels_shared(it, at)).max().unwrap_or_default()
     };
-    // With an even split, the member wins that shares its zones with the fewest.
+    // With an even split, prefer the member that shares the fewest zone levels with those already chosen.
     let rank = |chosen: &[usize], at: usize| {
         let crowding = |_| chosen.iter().map(|&it| levels_shared(it, at)).sum::<usize>();
         (shared(chosen, at), layout.split.map(crowding))

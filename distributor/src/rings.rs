@@ -11,7 +11,7 @@ use crate::Placer;
 pub(crate) struct Rings {
     view: View,
     current: ArcSwapOption<Placer>,
-    /// The other ring that was used last. Windows are looked at one after another.
+    /// The last ring other than the current one that was used. One is enough, as windows are checked one after another.
     other: ArcSwapOption<Placer>,
 }
 
@@ -44,7 +44,7 @@ impl Rings {
         Ok(placer)
     }
 
-    /// Reads from the metadata of a volume. An unknown volume never gets the ring's settings.
+    /// Applies `read` to the metadata of a volume. Fails for an unknown volume, rather than use the ring's settings.
     pub(crate) fn volume<T>(
         &self,
         id: VolumeId,

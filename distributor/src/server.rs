@@ -61,7 +61,7 @@ struct Inner {
     keeper: Arc<Keeper>,
     syncer: Syncer,
     reads: Mutex<ReadQueue<(Request, Responder)>>,
-    /// Has the addresses of the peers to which connections are forwarded.
+    /// The view, for the addresses of the peers to which connections are forwarded.
     view: OnceLock<View>,
     runtime: Handle,
     traffic: [Arc<Traffic>; 2],
@@ -99,12 +99,12 @@ impl PeerServer {
         self.inner.identity
     }
 
-    /// Executes the requests.
+    /// The keeper, which executes the requests.
     pub fn keeper(&self) -> &Arc<Keeper> {
         &self.inner.keeper
     }
 
-    /// That of other daemons, and that of users. Without TLS, everybody counts as a daemon.
+    /// The traffic of other daemons, and that of users. Without TLS, every client counts as a daemon.
     pub fn traffic(&self) -> &[Arc<Traffic>; 2] {
         &self.inner.traffic
     }
@@ -128,7 +128,7 @@ impl PeerServer {
         connection::serve(self, reader, writer, user).await
     }
 
-    /// Like [`serve`](Self::serve), which is compiled in the crate of its caller. This is compiled here, fully optimised.
+    /// A non-generic [`serve`](Self::serve), which is compiled fully optimised here and not in the caller's crate.
     pub fn serve_halves(
         &self,
         (reader, writer): Halves,
@@ -207,7 +207,7 @@ impl PeerServer {
         self.inner.reads.lock().pop()
     }
 
-    /// Gives a thread to each read that the disk can take. The thread goes on with those that wait.
+    /// Starts a thread for each read that the disk can take. Each thread then continues with the waiting reads.
     fn start_reads(&self) {
         while let mut next @ Some(_) = self.next_read() {
             let server = self.clone();
@@ -224,7 +224,7 @@ impl PeerServer {
         }
     }
 
-    /// Returns how long the execution has taken.
+    /// Executes a request and sends its reply. Returns how long the execution has taken.
     fn execute_and_send(&self, request: Request, responder: Responder) -> Duration {
         let (outbox, began) = (responder.outbox(), Instant::now());
         self.execute(request, responder);
@@ -284,7 +284,7 @@ impl Responder {
         }
     }
 
-    /// Says that the store cannot be used now. That is no news of its copies, which may be intact.
+    /// Replies that the store cannot be used now. This says nothing about its copies, which may be intact.
     fn unusable(self) {
         match self {
             // The connection is about to be closed.

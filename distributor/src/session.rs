@@ -1,5 +1,5 @@
-//! Keeps a session with the metadata service as long as a peer serves its blocks. So everybody
-//! knows which peers are there, whoever can connect to them.
+//! Keeps a session with the metadata service as long as a peer serves its blocks. So the whole
+//! cluster knows which peers are present, regardless of who can connect to them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,7 @@ impl PeerSession {
     }
 }
 
-/// Returns when the peer was removed from the cluster.
+/// Keeps the peer's session open. Returns when the peer was removed from the cluster.
 async fn attend(
     peer: PeerId,
     keeper: &Keeper,
@@ -91,16 +91,16 @@ async fn attend(
                 tracing::info!("this peer was removed from the cluster");
                 return;
             }
-            // The level of a new cluster is raised when all members answer. It knows no stamp before that.
+            // A new cluster gets its level only when all members answer. Before that it has no stamps to check.
             Err(MetadataError::Refused(Refusal::Level { .. })) => keeper.standing.set_checked(true),
-            // Without a majority.
+            // Usually the metadata service has no majority.
             other => tracing::debug!(?other, "cannot open a session for this peer"),
         }
         sleep(RETRY).await;
     }
 }
 
-/// Returns when the session has ended.
+/// Renews a session until it has ended.
 async fn keep(session: SessionId, peer: PeerId, keeper: &Keeper, metadata: &dyn MetadataService) {
     loop {
         sleep(TTL / 4).await;

@@ -23,9 +23,9 @@ use torus_metadata_core::{
 
 use crate::{Attempt, Keeper, Refusal};
 
-/// Each stamp costs a commit. A busy store gets one in this time.
+/// The time between two stamps of a busy store. Each stamp costs a commit.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// After a quiet time, so many follow each other with only the [`PAUSE`].
+/// The number of stamps that may follow a quiet time with only the [`PAUSE`] between them.
 const BURST: u32 = 8;
 /// The least time between two stamps, or two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -39,7 +39,7 @@ pub(crate) struct Stamper<'a> {
 }
 
 impl Stamper<'_> {
-    /// Checks the store, and then raises its stamp whenever that is due. Returns if it needs another check.
+    /// Checks the store, and then raises its stamp whenever that is due. Returns when the store needs another check.
     pub(crate) async fn run(&self) {
         let standing = &self.keeper.standing;
         let mut stamp = standing.stamp.load(Ordering::Acquire);
@@ -49,16 +49,16 @@ impl Stamper<'_> {
             stamp = known;
         }
         standing.set_checked(true);
-        // When the stamps so far would have been made without bursts.
+        // A token bucket: the time at which the stamps so far would have been made without bursts.
         let mut paid_until = Instant::now();
-        // The first one is for promises that the last session has left without a stamp.
+        // The first stamp covers promises that the last session has left without one.
         loop {
             stamp += 1;
             // The keeper logs each error.
             until_ok(INTERVAL, || (self.attempt)(Attempt::Stamp(stamp)), drop).await;
             standing.stamp.store(stamp, Ordering::Release);
             if persist(|| self.record(stamp)).await > stamp {
-                // The process has gone back together with its store, and the session has outlasted that.
+                // The process was restored from a snapshot together with its store, and its session has survived.
                 return standing.set_checked(false);
             }
             paid_until = paid_until.max(Instant::now()) + INTERVAL;
@@ -68,7 +68,7 @@ impl Stamper<'_> {
         }
     }
 
-    /// Returns the highest stamp that the metadata knows. It knows none while some members have an older version.
+    /// Records a stamp. Returns the highest that the metadata knows: 0 while some members have an older version.
     async fn record(&self, stamp: u64) -> Result<u64, Error> {
         if self.metadata.level().await? < FeatureLevel::STAMPS {
             return Ok(0);
@@ -103,8 +103,8 @@ impl Stamper<'_> {
     }
 }
 
-/// Gives a store that has lost its fences the epochs of the metadata. No writer has a later one, so every writer that was
-/// fenced stays so. Nothing else was forgotten, so recoveries can rely on the store afterwards.
+/// Restores lost fences from the epochs in the metadata. No writer has a later epoch, so every writer that was fenced
+/// stays fenced. Nothing else was lost, so recoveries can rely on the store afterwards.
 pub(crate) async fn restore_fences(
     keeper: &Keeper,
     metadata: &dyn MetadataService,
@@ -121,7 +121,7 @@ pub(crate) async fn restore_fences(
     tracing::info!("the fences were restored from the metadata");
 }
 
-/// Repeats a step until it succeeds. Others report a disk that fails, and metadata that does not answer.
+/// Repeats a step until it succeeds. Other code reports a failing disk and unavailable metadata.
 async fn persist<T, E: Display, F: Future<Output = Result<T, E>>>(step: impl FnMut() -> F) -> T {
     until_ok(PAUSE, step, |error| tracing::debug!(%error, "cannot keep the stamp of the store"))
         .await

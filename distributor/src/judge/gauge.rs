@@ -1,7 +1,7 @@
 //! Measures how quickly a peer serves one kind of request. Pure.
 //!
-//! Behind whole blocks, a request is timed from the previous answer, so that its wait in the queue does not count. A busy
-//! client has its whole queue at the slowest peer, however little slower that is.
+//! A request that is queued behind whole blocks is timed from the previous answer, so that its wait in the queue does
+//! not count. A busy client has its whole queue at the slowest peer, however little slower that is.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 /// Without requests, the expected wait halves in this time. So a peer that was slow is tried again.
 const HALF_LIFE: Duration = Duration::from_secs(2);
-/// Fewer requests say nothing about a period.
+/// The minimum number of requests for a period to be evaluated.
 const SAMPLES_MIN: u32 = 6;
-/// So many answers are remembered. A peer that gives more while a request waits is busy, and not slow.
+/// The number of answers that are remembered. A peer that gives more while a request waits is busy, not slow.
 const ANSWERS_MAX: usize = 16;
-/// Older times say nothing about the present load.
+/// How long latencies are remembered. Older ones say nothing about the current load.
 pub(super) const MEMORY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) enum Work {
     Read,
     /// A small write that waits for a sync.
     Flush,
-    /// A large one, or the seal that follows the data of a block.
+    /// A large write, or the seal that follows the data of a block.
     Bulk,
 }
 
@@ -38,15 +38,15 @@ pub(crate) struct Ticket {
 pub(super) struct Gauge {
     open: u32,
     open_bulk: u32,
-    /// The last answer, or the request that ended an idle time.
+    /// The time of the last answer, or of the request that ended an idle period.
     progress: Option<Instant>,
     /// Since when requests have been open without a break.
     busy_since: Option<Instant>,
-    /// The ends of the last times that were counted, oldest first.
+    /// The times of the last answers that were counted, oldest first.
     answers: VecDeque<Instant>,
-    /// The mean time, in which older requests count less.
+    /// The moving average of the time between answers.
     recent: Duration,
-    /// The ends and lengths of the recent times that no later one has exceeded, oldest first.
+    /// The end time and latency of each recent request that no later one has exceeded, oldest first.
     peaks: VecDeque<(Instant, Duration)>,
     period: Period,
     last_period: Period,
@@ -91,7 +91,7 @@ impl Gauge {
         self.peaks.push_back((now, took));
     }
 
-    /// A request has ended in a way that says nothing about speed.
+    /// Ends a request without counting its latency.
     pub(super) fn abandoned(&mut self, ticket: Ticket) {
         self.open = self.open.saturating_sub(1);
         self.open_bulk = self.open_bulk.saturating_sub((ticket.work == Work::Bulk).into());
@@ -130,13 +130,13 @@ impl Gauge {
         }
     }
 
-    /// The longest time of late, including that of an open request.
+    /// The highest recent latency, including that of an open request.
     pub(super) fn worst(&self, now: Instant) -> Duration {
         let peak = self.peaks.iter().find(|(end, _)| now < *end + MEMORY);
         self.silence(now).max(peak.map_or(Duration::ZERO, |(_, took)| *took))
     }
 
-    /// The usual time, or the latest if that is longer: a load may have begun just now. `None` before the first answer.
+    /// The mean latency, or the latest if that is higher: a load may have just begun. `None` before the first answer.
     pub(super) fn usual(&self, now: Instant) -> Option<Duration> {
         let mean = |it: Period| it.sum.checked_div(it.count);
         Some(mean(self.period).max(mean(self.last_period))?.max(self.latest(now)))
@@ -146,7 +146,7 @@ impl Gauge {
         self.silence(now).max(self.peaks.back().map_or(Duration::ZERO, |(_, took)| *took))
     }
 
-    /// Ends the period if it has enough requests. Returns their mean without the longest, which may be a hiccup.
+    /// Ends the period if it has enough requests. Returns their mean latency without the highest, a possible outlier.
     pub(super) fn end_period(&mut self) -> Option<Duration> {
         let Period { count, sum, longest } = self.period;
         (count >= SAMPLES_MIN).then(|| {

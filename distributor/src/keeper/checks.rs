@@ -15,14 +15,14 @@ use super::{Due, Keeper};
 use crate::protocol::PADDING;
 use crate::{Attempt, Refusal, Response};
 
-/// So many bytes between two checks do not hold up reads.
+/// Up to this many bytes written between two checks are assumed not to delay reads.
 const LIGHT_WRITES: u64 = 16 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     pub(super) syncs: Mutex<DiskTimes>,
     pub(super) reads: Mutex<DiskTimes>,
-    /// Since the last check.
+    /// The bytes written since the last check.
     written_bytes: AtomicU64,
     write_back: Notify,
 }
@@ -34,7 +34,7 @@ impl Timers {
 }
 
 impl Keeper {
-    /// Uses the disk, whatever is cached. Blocks the thread.
+    /// Performs an operation on the disk itself, whatever is cached. Blocks the thread.
     pub fn attempt(&self, attempt: Attempt) -> Result<(), Refusal> {
         let unless_full =
             |error: Error| if error.is_out_of_space() { Refusal::Full } else { self.refuse(error) };
@@ -55,7 +55,7 @@ impl Keeper {
         }
     }
 
-    /// Times a check of the disk. The sync is the last one of a round.
+    /// Times a check of the disk. The sync is the last check of a round, so it resets the count of written bytes.
     pub(crate) async fn time_check<T>(
         &self,
         attempt: Attempt,
@@ -78,7 +78,7 @@ impl Keeper {
         self.sync_through(self.store.next_sync())
     }
 
-    /// The same for the replies that wait for the sync with this number.
+    /// Like [`sync`](Self::sync), for the replies that wait for the sync with this number.
     pub(crate) fn sync_through(&self, number: u64) -> Result<(), Refusal> {
         self.count_failure(self.store.sync_through(number))?;
         if self.store.is_write_back_due() {
@@ -108,7 +108,7 @@ impl Keeper {
         self.timers.reads.lock().record(took);
     }
 
-    /// The probes of all clients share their syncs, so they hold no threads while the disk hangs.
+    /// Answers a probe. The probes of all clients share their syncs, so they hold no threads while the disk hangs.
     pub(super) fn probe(&self, sync: bool) -> (Response, Due) {
         if sync {
             self.store.force_next_sync();

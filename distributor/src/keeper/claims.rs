@@ -10,7 +10,7 @@ use crate::Usage;
 
 #[derive(Default)]
 pub(super) struct Claims {
-    /// With whether the request has taken room.
+    /// The claimed blocks, each with whether its request has reserved space.
     claimed: Mutex<BTreeMap<BlockRef, bool>>,
     released: Condvar,
 }
@@ -22,7 +22,7 @@ pub(super) struct Claim<'a> {
 }
 
 impl Claims {
-    /// Waits until no other request has the block.
+    /// Claims a block, after waiting until no other request has claimed it.
     pub(super) fn claim(&self, block: BlockRef) -> Claim<'_> {
         let mut claimed = self.claimed.lock();
         self.released.wait_while(&mut claimed, |claimed| claimed.contains_key(&block));
@@ -32,11 +32,11 @@ impl Claims {
 }
 
 impl Claim<'_> {
-    /// Takes room for one block, unless the store `is_full` with those that other requests are adding. One that is
-    /// stored already may count twice until its request is done.
+    /// Reserves space for one block, unless the store `is_full` with the blocks that other requests
+    /// are adding. A block that is already stored may count twice until its request is done.
     pub(super) fn take_room(&self, usage: impl Fn() -> Usage, is_full: fn(&Usage) -> bool) -> bool {
         let mut claimed = self.claims.claimed.lock();
-        // Under the lock, or a request could end in between and not count at all.
+        // Read the usage under the lock. Otherwise a request could end in between and not be counted at all.
         let mut usage = usage();
         usage.used_blocks += claimed.values().filter(|has_room| **has_room).count() as u64;
         let has_room = !is_full(&usage);

@@ -9,7 +9,7 @@ use super::to_refusal;
 use crate::Refusal;
 use crate::protocol::{BODY_EXTRA, total_length};
 
-/// From this many bytes on, a read takes the buffer of the last one if that was sent. It need not be zeroed.
+/// Reads of at least this many bytes reuse the buffer of the last reply once it was sent, which saves zeroing.
 const REUSED_MIN: usize = 128 << 10;
 
 thread_local! {
@@ -28,7 +28,7 @@ pub(super) fn read(
     read_many(store, ranges.iter().map(|range| (block, range)), only_cached)
 }
 
-/// The same for ranges of any blocks.
+/// Like [`read`], for ranges of any blocks and without checking their states.
 pub(super) fn read_many<'a>(
     store: &dyn BlockStore,
     ranges: impl Iterator<Item = (BlockRef, &'a ByteRange)> + Clone,
@@ -107,7 +107,7 @@ pub(super) fn fetch(
     match read_start(store, block, length, unreadable) {
         Err(Refusal::Disk) => {
             let data = around_lost_sectors(store, block, length).ok_or(Refusal::Disk)?;
-            // A copy whose records end before its length is damaged. An unsettled one would prove the end of the log.
+            // Report an open copy, whose short records count as damage. An unsettled one would end the log.
             let state =
                 if state == BlockState::Unsettled { BlockState::Open { length } } else { state };
             Ok(Some((state, data)))
@@ -116,8 +116,8 @@ pub(super) fn fetch(
     }
 }
 
-/// A copy with zeros for its lost sectors. `None` if the errors may pass: each sector must fail a second time, and
-/// the disk must read another one after that.
+/// Reads a copy with zeros in place of its unreadable sectors. `None` if the errors may be transient: each bad sector
+/// must fail a second time, and the disk must read another sector after that.
 fn around_lost_sectors(store: &dyn BlockStore, block: BlockRef, length: u32) -> Option<Bytes> {
     const SECTOR: usize = 512;
     let mut data = vec![0; length as usize];
@@ -147,7 +147,7 @@ pub(super) fn verify(
     if crc32fast::hash(&data) == seal.crc { Ok(data.into()) } else { Err(Refusal::Corrupt) }
 }
 
-/// Calls `unreadable` if the disk fails, even if the page cache still has the bytes.
+/// Reads the first `length` bytes. Calls `unreadable` if the disk fails, even if the page cache still has them.
 fn read_start(
     store: &dyn BlockStore,
     block: BlockRef,
@@ -155,7 +155,7 @@ fn read_start(
     unreadable: impl FnOnce(),
 ) -> Result<Bytes, Refusal> {
     let mut data = vec![0; length as usize];
-    // Nobody will ask for a large block again, so it need not fill the cache.
+    // A large block is unlikely to be read again, so it need not fill the cache.
     let past_cache = data.len() >= LARGE_TRANSFER;
     let read = match past_cache {
         true => store.read_from_disk(block, &mut data),

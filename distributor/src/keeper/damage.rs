@@ -17,13 +17,13 @@ const MAX_SUSPECTS: usize = 1024;
 /// Which copies of a block are corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
-    /// Only the local one.
+    /// Only the local copy.
     Here,
-    /// That of every peer that answers.
+    /// The copy of every peer that answers.
     Everywhere,
 }
 
-/// What was damaged before the start. The first pass tries to repair it again.
+/// Loads the parts that were damaged before the restart. The first pass tries to repair them again.
 pub(super) fn saved(store: &dyn BlockStore) -> BTreeMap<BlockRef, Damage> {
     store.saved_damage().into_iter().map(|name| (name, Damage::Here)).collect()
 }
@@ -52,7 +52,7 @@ impl Keeper {
         }
     }
 
-    /// The same, unless its repair has failed before. Peers whose repairs fetch each other's damaged parts would never rest.
+    /// Suspects a block unless its repair has failed before, or peers that fetch each other's damaged parts would loop.
     pub(super) fn suspect_once(&self, block: BlockRef) {
         if !self.damaged.lock().contains_key(&block) {
             self.suspect(block);
@@ -75,7 +75,7 @@ impl Keeper {
         };
     }
 
-    /// The next copies and pieces that could not be repaired.
+    /// Lists the copies and pieces after `after` that could not be repaired.
     pub(super) fn damaged_after(&self, after: Option<BlockRef>) -> Vec<(BlockRef, BlockState)> {
         let damaged = self.damaged.lock();
         let names = damaged.keys().filter(|name| Some(**name) > after);

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What ends sooner is a hiccup.
+/// A disk counts as slow only if the slowness lasts this long.
 const LASTING: Duration = Duration::from_secs(20);
-/// Any sound disk writes this fast: 25 MB/s. So a sync of much data shows a busy disk, and not a slow one.
+/// The write rate that any healthy disk reaches: 25 MB/s. A sync of much data shows a busy disk, not a slow one.
 const BYTES_PER_MICRO: u64 = 25;
-/// So many periods must be slower than their writes explain, or all if there are fewer. A single stall can reach into two.
+/// How many periods (or all, if fewer) must be slower than their writes explain. A single stall can span two.
 const SLOW_PERIODS: usize = 3;
 
-/// A period ends with each [check of the disk](crate::disk).
+/// The latencies of one kind of disk operation, in periods. A period ends with each [check](crate::disk).
 #[derive(Debug, Default)]
 pub(super) struct DiskTimes {
-    /// Older operations count less.
+    /// The moving average of the latency.
     pub(super) mean_micros: u64,
     /// The sum and the number of the times in this period.
     current: (u64, u64),
@@ -41,7 +41,7 @@ impl DiskTimes {
         self.check_began = Some(now);
     }
 
-    /// The disk has written so many `bytes` in this period.
+    /// Ends a check and its period, in which `bytes` were written.
     pub(super) fn end_check(&mut self, bytes: u64, now: Instant) {
         let Some(began) = self.check_began.take() else { return };
         // An idle disk has no other operations, so a single long one would stay in the mean for minutes.
@@ -54,7 +54,7 @@ impl DiskTimes {
         }
     }
 
-    /// How slow the disk has been in the last periods, or the age of a check that hangs. Zero until there are enough periods.
+    /// The sustained latency of the last periods, or the age of a hanging check. Zero until there are enough periods.
     pub(super) fn sustained_micros(&self, now: Instant) -> u64 {
         let is_old = |time: &Instant| *time + LASTING <= now;
         let hanging = self.check_began.filter(is_old).map(|began| micros(now - began));
@@ -62,8 +62,8 @@ impl DiskTimes {
         hanging.or(self.usual_micros().filter(|_| are_enough)).unwrap_or_default()
     }
 
-    /// One quick period clears the disk. A busy one proves nothing, so it is enough that a few are slower than
-    /// their writes explain.
+    /// The latency that the periods prove. One fast period shows that the disk is not slow. A busy
+    /// period proves nothing, so it is enough that a few are slower than their writes explain.
     fn usual_micros(&self) -> Option<u64> {
         let best = self.periods.iter().map(|it| it.mean_micros).min()?;
         let mut unexplained = Vec::from_iter(self.periods.iter().map(|it| it.unexplained_micros));
@@ -71,7 +71,7 @@ impl DiskTimes {
         Some(best.min(unexplained[unexplained.len().saturating_sub(SLOW_PERIODS)]).max(1))
     }
 
-    /// One that is shorter than the mean weighs so many `sixteenths`.
+    /// Adds a latency to the moving average, with a weight of `sixteenths`/16 if it is below it, and of 1/16 otherwise.
     fn add(&mut self, took: Duration, sixteenths: u64) {
         let (took, mean) = (micros(took), &mut self.mean_micros);
         let weight = if took < *mean { sixteenths } else { 1 };

@@ -36,7 +36,7 @@ pub(super) fn to_refusal(error: Error) -> Refusal {
         Error::Checksum { .. } => Refusal::Corrupt,
         Error::WrongForm { .. } => Refusal::Invalid,
         error => {
-            // The store reports room in both cases, so only a disk error keeps the writers away.
+            // The store still reports free space in both cases, so only a disk error keeps the writers away.
             let message = match error.is_out_of_space() {
                 true => "the file system of the store is full: free some space there",
                 false => "the disk failed a request",

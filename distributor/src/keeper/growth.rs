@@ -1,6 +1,6 @@
 //! How fast clients fill a store. Pure.
 //!
-//! Blocks that rebalancing brings or takes do not count: a new peer would seem to fill within hours. Nor does a single
+//! Blocks that rebalancing adds or removes do not count: a new peer would seem to fill within hours. Nor does a single
 //! burst, such as an import: a period is divided into three parts, and its rate is that of the slowest one.
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use torus_blockstore::BlockRef;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// One day shows steady growth. This period also shows that of a daily job.
+/// How long samples are kept. One day shows steady growth; three also show the growth from a daily job.
 const HISTORY: Duration = DAY.saturating_mul(3);
 /// The shortest time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(300);
@@ -18,11 +18,11 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(300);
 /// The used blocks of a store during the [`HISTORY`], or since its daemon was started.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
-    /// Without `moved`. The oldest comes first.
+    /// Samples of the used blocks, excluding moved ones, oldest first.
     samples: VecDeque<(Instant, i64)>,
-    /// Blocks that rebalancing has brought, less those that it has taken.
+    /// The blocks that rebalancing has added, minus those that it has removed.
     pub(super) moved: i64,
-    /// The same for the parts of coded blocks, in quarters of a block.
+    /// Like `moved`, for the parts of coded blocks, in quarters of a block.
     moved_quarters: i64,
 }
 
@@ -36,7 +36,7 @@ impl Growth {
         }
     }
 
-    /// Blocks for each day. `None` during the first day.
+    /// The growth in blocks per day. `None` during the first day.
     pub(super) fn per_day(&self, used_blocks: u64, now: Instant) -> Option<i64> {
         let sustained = |period| self.sustained(period, self.own(used_blocks), now);
         sustained(DAY).max(sustained(HISTORY))
@@ -60,7 +60,7 @@ impl Growth {
         used_blocks.cast_signed() - self.moved - self.moved_quarters / 4
     }
 
-    /// Notes that `count` parts like this one have come, or have gone if it is negative.
+    /// Records that rebalancing has added `count` parts of the size of `name`, or removed them if it is negative.
     pub(super) fn move_parts(&mut self, name: BlockRef, count: i64) {
         self.moved_quarters +=
             count * name.piece().map_or(4, |piece| piece.code().piece_size(4).into());

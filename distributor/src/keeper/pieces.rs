@@ -25,7 +25,7 @@ impl Keeper {
         states.filter(|(name, state)| state.is_some() || is_deleted(name)).collect()
     }
 
-    /// An intact piece is never replaced.
+    /// Stores a piece. An intact piece is never replaced.
     pub(super) fn put_piece(
         &self,
         name: BlockRef,

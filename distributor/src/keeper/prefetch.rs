@@ -1,4 +1,4 @@
-//! Gives the disk all ranges of an uncached read at once, and the rest of a block that is read in sequence.
+//! Prefetches all ranges of an uncached read at once, and the rest of a block that is read sequentially.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -7,7 +7,7 @@ use torus_blockstore::{BlockRef, ByteRange};
 
 use super::{Keeper, content};
 
-/// About so many readers are told apart.
+/// The approximate number of sequential readers that are tracked.
 const READERS: usize = 32;
 
 /// Where the last uncached reads have ended.
@@ -29,7 +29,7 @@ fn bounds(range: &ByteRange) -> Range<u32> {
 }
 
 impl Keeper {
-    /// For the ranges of one block. The last one has the pages, and those before it the header.
+    /// Prefetches for a read of one block. The last range has the pages, and those before it the header.
     pub(super) fn prefetch(&self, block: BlockRef, ranges: &[ByteRange]) {
         let Some(last) = ranges.last().map(bounds) else { return };
         self.prefetch_many(&Vec::from_iter(ranges.iter().map(|range| (block, *range))));

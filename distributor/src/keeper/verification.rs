@@ -12,7 +12,7 @@ use torus_blockstore::BlockRef;
 use super::{Keeper, content};
 use crate::{Refusal, StateQuery};
 
-/// Each former holder of a block asks about the new copy. For this long, the first answer serves them all.
+/// How long a verification is cached. Each former holder of a block asks about the new copy, and one read serves all.
 const VALID_FOR: Duration = Duration::from_secs(60);
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
 
@@ -26,15 +26,15 @@ impl Default for Verified {
 }
 
 impl Verified {
-    /// The copy is replaced, or under suspicion.
+    /// Forgets the verification of a copy that is replaced or suspected.
     pub(super) fn forget(&self, block: BlockRef) {
         self.0.lock().pop(&block);
     }
 }
 
 impl Keeper {
-    /// Returns the sealed blocks whose content is corrupt, and schedules their repair. All others
-    /// are durable. A scrub names no ring, and knows pieces only by the names of their blocks.
+    /// Returns the sealed blocks whose content is corrupt, and schedules their repair. All others are durable. A scrub
+    /// sends no ring version, and knows pieces only by the names of their blocks.
     pub(super) fn verify(&self, query: &StateQuery) -> Result<BTreeSet<BlockRef>, Refusal> {
         self.store.sync().map_err(|error| self.refuse(error))?;
         let names = query.blocks.iter().copied();
@@ -58,11 +58,11 @@ impl Keeper {
     }
 
     fn was_good_of_late(&self, name: BlockRef) -> bool {
-        // Only one peer asks about a piece.
+        // Only one peer asks about a piece, so its result is not cached.
         if name.piece().is_some() || self.store.content_seal(name).is_none() {
             return self.is_good(name);
         }
-        // The holders ask at about the same time.
+        // The holders ask at about the same time. The claim makes them share one verification.
         let _claim = self.claims.claim(name);
         if self.verified.0.lock().peek(&name).is_some_and(|at| at.elapsed() < VALID_FOR) {
             return true;

@@ -14,7 +14,7 @@ use crate::protocol::hello::{Hello, Welcome};
 use crate::{Identity, Request};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Usual limits: Ethernet, PPPoE, VXLAN, WireGuard, other tunnels, and the least that IPv6 and IPv4 allow.
+/// Common MTUs: Ethernet, PPPoE, VXLAN, WireGuard, other tunnels, and the minimums of IPv6 and IPv4.
 const PACKET_SIZES: [u32; 7] = [1500, 1492, 1450, 1420, 1400, 1280, 576];
 
 #[derive(Default)]
@@ -27,7 +27,7 @@ struct Line {
     counted: TcpCounts,
 }
 
-/// Why a line could not be opened.
+/// Why a probe connection could not be opened.
 enum Failure {
     NoConnection,
     Refused,

@@ -8,12 +8,12 @@ use torus_blockstore::PeerId;
 use torus_dial::TcpCounts;
 use torus_metadata_core::{Passage, Path};
 
-/// A path is lossy if so many of the last probes have lost packets. That takes a loss of about 2 %.
+/// A path is lossy if [`LOSSY_PROBES`] of this many recent probes have lost packets. That takes a loss of about 2 %.
 const PROBES: usize = 15;
 const LOSSY_PROBES: usize = 5;
-/// A full link loses packets too, but it delays them by more than this first.
+/// A saturated link loses packets too, but first delays them by more than this. Such losses are not counted.
 const QUEUE_DELAY: Duration = Duration::from_millis(10);
-/// A path flaps if it has broken so often in this time, until it has been steady for a while.
+/// A path is flapping if it has broken this many times within [`FLAPS_WITHIN`], until it has been up for [`STEADY`].
 const FLAPS: usize = 3;
 const FLAPS_WITHIN: Duration = Duration::from_secs(600);
 const STEADY: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ const STEADY: Duration = Duration::from_secs(60);
 /// The result of one probe.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Finding {
-    /// With the packets of this probe.
+    /// The peer has answered. The counts are those of this probe's packets.
     Answered(TcpCounts),
     /// The host has stopped acknowledging packets.
     Broke,
@@ -34,14 +34,14 @@ pub(super) enum Finding {
 
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// The newest ones come first.
+    /// The counts of the last answered probes, newest first.
     answers: VecDeque<TcpCounts>,
     breaks: VecDeque<Instant>,
     since: Option<(Passage, Instant)>,
 }
 
 impl History {
-    /// Returns what is known of the path now.
+    /// Adds the result of a probe. Returns the state of the path, if it is known.
     pub(super) fn add(&mut self, to: PeerId, finding: Finding, now: Instant) -> Option<Path> {
         let before = self.since;
         let (mut passage, packet_bytes) = match finding {
@@ -84,7 +84,7 @@ impl History {
         })
     }
 
-    /// Once it is, fewer losses keep it so.
+    /// Whether the path is lossy. A path that was lossy stays so with fewer losses (hysteresis).
     fn is_lossy(&self, was_lossy: bool) -> bool {
         let is_full = |it: &TcpCounts| it.round_trip > it.shortest_round_trip + QUEUE_DELAY;
         let count = self.answers.iter().filter(|it| it.lost > 0 && !is_full(it)).count();

@@ -36,9 +36,9 @@ const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of ticks between two status requests.
 const TICKS_PER_STATUS: u64 = 2;
 
-/// The pause of a connection that [rests](Target::rests). Servers close it after 30 s.
+/// The time between status requests on a [resting](Target::rests) connection. Servers close it after 30 s of silence.
 const REST: Duration = Duration::from_secs(20);
-/// From this many bytes on, encrypting and sending take longer than to wake a helper.
+/// The payload size from which encrypting and sending take longer than waking a helper thread.
 pub(super) const BULK: usize = 48 << 10;
 /// With this many requests in flight, the peer is busy anyway. So further reads are sent together.
 const BUSY: usize = 2;
@@ -51,9 +51,9 @@ pub(super) struct Connection {
     pending: Mutex<PendingRequests>,
     target: Target,
     runtime: Handle,
-    /// Ends a rest.
+    /// Wakes a resting connection when a request is sent.
     used: Notify,
-    /// From the last status, plus blocks that were sent since.
+    /// The peer's space usage from the last status, plus the blocks that were sent since.
     usage: Mutex<Option<Usage>>,
 }
 
@@ -93,7 +93,7 @@ pub(super) struct Target {
     pub(super) peer: PeerId,
     pub(super) block_size: u32,
     pub(super) helper: Option<Handle>,
-    /// Without requests, the status is seldom asked for.
+    /// Whether the connection rests: while it has no requests, it asks for the status only rarely.
     pub(super) rests: bool,
 }
 
@@ -173,7 +173,7 @@ impl Connection {
         }
         self.outbox.push(parts, None);
         match &self.target.helper {
-            // The next block of a busy writer follows a seal at once. Both go in one call then.
+            // A busy writer's next block follows a seal at once, so both can be sent in one system call.
             Some(helper) if is_bulk || (is_seal && in_flight > 0) => self.outbox.flush_on(helper),
             // Seals come in groups, which share a sync if they arrive together.
             _ if is_seal || (is_read && in_flight >= BUSY) => self.outbox.flush_on(&self.runtime),

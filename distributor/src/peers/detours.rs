@@ -1,6 +1,6 @@
 //! Chooses a third peer through which a daemon reaches one that it is cut off from.
 //!
-//! The detour carries the whole connection. So copies, pieces, counts and drops all go round a cut without knowing of it.
+//! The detour carries the whole connection, so copies, pieces, counts and drops bypass a partition transparently.
 
 use rand::seq::IteratorRandom;
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ pub(super) struct Detours {
 }
 
 impl Detours {
-    /// Any peer of a third host that is up. `None` if `target` has no session, and so is down for everybody.
+    /// Chooses any peer of a third host that is up. `None` if `target` has no session, and so is down for everybody.
     pub(super) fn to(&self, target: PeerId) -> Option<Peer> {
         let (peers, health) = (self.peers.borrow().clone(), self.health.borrow().clone());
         let target = peers.get(&target).filter(|it| matches!(it.presence, Presence::Present(_)))?;

@@ -60,7 +60,7 @@ struct Connector {
 }
 
 impl Link {
-    /// Connects when `needed` ends.
+    /// Starts a link that connects once the future `needed` completes.
     pub(super) fn start(
         needed: impl Future<Output = ()> + Send + 'static,
         target: Target,
@@ -210,7 +210,7 @@ impl Connector {
         }
     }
 
-    /// Connects to the target, which is `peer` or is behind it.
+    /// Connects to the target, which is either `peer` itself or is reached through it.
     async fn connect(
         &self,
         address: &str,

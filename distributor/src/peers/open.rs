@@ -11,16 +11,16 @@ use tokio::time::Instant;
 /// How long a connection may make no progress.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How much longer it may take while other replies fill the link. They may come from the cache of a disk that hangs.
+/// The longest extension of the timeout while other replies fill the link. They may come from a hung disk's cache.
 const EXTENSION_MAX: Duration = Duration::from_secs(20);
 
 /// Requests by their IDs, which must grow. It is public for the simulation.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct OpenRequests<T> {
-    /// Each with the time when it was sent.
+    /// The requests, each with the time when it was sent.
     requests: BTreeMap<u64, (Instant, T)>,
-    /// When the oldest one last advanced, or was answered.
+    /// When the oldest request last made progress or was answered.
     progress: Option<Instant>,
     /// For how long replies have filled the link since then.
     extension: Duration,
@@ -41,19 +41,19 @@ impl<T> OpenRequests<T> {
         self.requests.insert(id, (now, request));
     }
 
-    /// More of the request, or of its reply, has got through.
+    /// Records that more of a request, or of its reply, has been transferred.
     pub fn advanced(&mut self, id: u64, now: Instant) {
         if self.requests.keys().next() == Some(&id) {
             (self.progress, self.extension) = (Some(now), Duration::ZERO);
         }
     }
 
-    /// Some reply has filled the link for this `time`. It does not count, as the reply of the oldest request may be behind.
+    /// Extends the timeout by the `time` that a reply has filled the link: the oldest request's may be behind it.
     pub fn was_receiving(&mut self, time: Duration) {
         self.extension = EXTENSION_MAX.min(self.extension + time);
     }
 
-    /// `None` if the request has timed out.
+    /// Removes and returns an answered request. `None` if it has already timed out.
     pub fn answered(&mut self, id: u64, now: Instant) -> Option<T> {
         self.advanced(id, now);
         self.requests.remove(&id).map(|(_, request)| request)

@@ -27,22 +27,22 @@ type Links = BTreeMap<PeerId, Arc<PeerLinks>>;
 /// What connections are for.
 #[derive(Clone, Debug)]
 pub enum Purpose {
-    /// These threads encrypt and send large writes, and receive large reads. Each peer gets one of them.
+    /// Volume I/O. The helper threads encrypt and send large writes, and receive large reads. Each peer gets one.
     Volumes { helpers: Vec<Handle> },
-    /// Each daemon has one to each other, so they rest while they are not used.
+    /// Repairs and rebalancing. Each daemon connects to every other one, so unused connections rest.
     Repair,
 }
 
 /// The connections to a peer.
 struct PeerLinks {
     reads: ReadLink,
-    /// Runs on the helper.
+    /// The link for large reads. It runs on the helper thread.
     large_reads: Option<ReadLink>,
-    /// Also for reads while their link is not connected.
+    /// The link for all other requests, and for reads while their own link is not connected.
     others: Link,
 }
 
-/// Connects at the first read. Most programs and daemons never read.
+/// A link that connects at the first read. Most programs and daemons never read.
 struct ReadLink {
     link: Link,
     needed: Arc<Notify>,
@@ -130,7 +130,7 @@ impl TcpPeers {
         Self::start_for(Purpose::Volumes { helpers: Vec::new() }, cluster, block_size, local, peers)
     }
 
-    /// As [`start`](Self::start), which is for volumes and has no helpers.
+    /// Like [`start`](Self::start), for any purpose. `start` is for volumes and has no helpers.
     pub fn start_for(
         purpose: Purpose,
         cluster: Uuid,
@@ -226,7 +226,7 @@ impl LinkUpdater {
         }
     }
 
-    /// Volumes do without a peer rather than load a third one.
+    /// Only repairs use detours. Volumes do without a peer rather than put load on a third one.
     fn detours(&self) -> Option<Detours> {
         let local = self.local.filter(|_| matches!(self.purpose, Purpose::Repair))?;
         Some(Detours { local, peers: self.peers.subscribe(), health: self.health.subscribe() })

@@ -22,16 +22,16 @@ use crate::judge::is_much_longer;
 use crate::parts::{Part, Parts, assemble, pieces_of, readable_codes};
 use crate::{PeerError, Refusal, Request, Response};
 
-/// How long a search that has found enough parts waits for more. They may save it from decoding.
+/// How long a search that has found enough parts waits for more, which may make decoding unnecessary.
 const GRACE: Duration = Duration::from_millis(20);
 
 /// Where the pieces of a block are, or should be.
 pub(super) struct Stripe {
     block: BlockRef,
     code: ErasureCode,
-    /// Those on healthy peers come first.
+    /// The pieces with their peers. Those on healthy peers come first.
     places: Vec<(Piece, PeerId)>,
-    /// How many those are.
+    /// The number of `places` that are on healthy peers.
     healthy: usize,
 }
 
@@ -58,7 +58,7 @@ impl Shared {
         mut places: Vec<(Piece, PeerId)>,
     ) -> Stripe {
         let rank = self.ranking();
-        // To compute a piece takes a read from most of the other peers.
+        // Computing a piece takes a read from most of the other peers, so compare with the sum of their waits.
         let all: Duration = places.iter().map(|(_, peer)| self.read_wait(*peer)).sum();
         let is_slow = |wait| is_much_longer(wait, all.saturating_sub(wait));
         let is_worse = |peer| rank(peer) > 0 || is_slow(self.read_wait(peer));

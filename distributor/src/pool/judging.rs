@@ -1,4 +1,4 @@
-//! Tells the [judge](crate::judge) what becomes of requests, and probes the peers that it avoids.
+//! Reports the outcomes of requests to the [judge](crate::judge), and probes the peers that it avoids.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::peers::REQUEST_TIMEOUT;
 use crate::{Health, PeerError, Refusal, Request, Response};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A link that has fallen to a lower speed shows only with the data of a block, which is so many requests.
+/// Requests in a large probe: the data of a block. Less would not reveal a link that has dropped to a lower speed.
 const LARGE_PROBE: usize = 16;
 const LARGE_EVERY: usize = 5;
 
@@ -28,7 +28,7 @@ struct Timed {
 
 impl Timed {
     fn end(mut self, answer: &Result<Response, PeerError>) {
-        // A refusal is quick even if the disk is not.
+        // A refusal is not timed, because it is quick even if the disk is slow.
         self.does_time_count = matches!(answer, Ok(_) | Err(PeerError::TooSlow));
     }
 }
@@ -73,7 +73,7 @@ impl Shared {
 
     pub(super) fn avoid_slow(self: &Arc<Self>) {
         let slow = self.judge.lock().find_slow(&self.alike(), Instant::now());
-        // Without an equal, nothing could show that the link of this host is the cause.
+        // Without a comparable peer, nothing could rule out this host's link as the cause.
         for peer in slow.into_iter().filter(|peer| !self.equals(*peer).is_empty()) {
             self.avoid(peer, Verdict::Suspect, "it is much slower than others");
         }
@@ -98,7 +98,7 @@ impl Shared {
         }
     }
 
-    /// What this client holds against the members that suit the log of a volume.
+    /// The members that suit the log of a volume and that this client avoids or cannot reach, with the reasons.
     pub(super) fn complaints(&self, volume: VolumeId) -> Vec<(PeerId, Complaint)> {
         let Some(placer) = self.rings.current() else { return Vec::new() };
         let ring = placer.ring();
@@ -114,7 +114,7 @@ impl Shared {
         members.into_iter().filter_map(complaint).collect()
     }
 
-    /// The disks of one host often fall sick together, so they say nothing about each other unless there is no other host.
+    /// Compares peers. Disks of one host often degrade together, so they are compared only if there is no other host.
     fn alike(&self) -> impl Fn(PeerId, PeerId) -> Option<Likeness> {
         |peer, witness| {
             let is_nearer =
@@ -128,7 +128,7 @@ impl Shared {
         }
     }
 
-    /// The other members that are well, and should be as fast as this one.
+    /// The other members that are healthy, and should be as fast as `peer`.
     fn equals(&self, peer: PeerId) -> Vec<PeerId> {
         let mut others = self.rings.current().map(|it| it.ring().present()).unwrap_or_default();
         others.retain(|it| *it != peer && self.alike()(peer, *it) == Some(Likeness::Same));
@@ -136,7 +136,7 @@ impl Shared {
         others
     }
 
-    /// A probe that takes long is repeated with a peer that is well. Those take turns.
+    /// Probes a peer. If that takes long, a healthy peer is probed for comparison; those are chosen in turn.
     async fn probe(&self, peer: PeerId, turn: usize) -> Probe {
         let count = if turn % LARGE_EVERY == LARGE_EVERY - 1 { LARGE_PROBE } else { 1 };
         let Some(took) = self.time_probes(peer, count).await else { return Probe::Failed };
@@ -160,7 +160,7 @@ impl Shared {
         for answer in Vec::from_iter((1..=count).map(send)) {
             // Requests to the peer in this process have no timeout.
             match timeout(REQUEST_TIMEOUT, answer).await.ok()? {
-                // An older version refuses it, but has received it.
+                // An older version refuses the probe, but has received it.
                 Ok(_) | Err(PeerError::Refused(Refusal::Invalid)) => {}
                 Err(_) => return None,
             }

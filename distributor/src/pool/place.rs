@@ -105,7 +105,7 @@ impl Shared {
         let mut peers: Vec<_> = self.registered().await?.keys().copied().collect();
         self.wait_for_health(&peers).await;
         peers.retain(|peer| self.peers.is_up(*peer) && self.peers.usage(*peer).is_none());
-        // A connection notes the usage in each status. A peer that does not answer goes down.
+        // A connection records the usage from each status. A peer that does not answer is marked as down.
         join_all(peers.into_iter().map(|peer| self.peers.request(peer, Request::Status))).await;
         Ok(())
     }
@@ -127,7 +127,7 @@ impl Shared {
     ) -> Result<Protection, PoolError> {
         let ring = self.rings.version(RingVersion(placement.ring)).await?;
         let layout = self.rings.layout(&ring, volume, placement.layout)?;
-        // Those of the whole ring: a class that has shrunk to one host must not make that host enough.
+        // Use the domains of the whole ring: a class that has shrunk to one host must not make that host enough.
         let (domains, copies) = (ring.domains(), layout.copies as usize);
         let mut peers = ring.ring().present_in(&layout);
         let best = domains.spread(&peers, copies);

@@ -31,10 +31,10 @@ struct BlockRead {
     ranges: Vec<ByteRange>,
     /// Peers that have not been tried, in reverse order of preference.
     untried: Vec<PeerId>,
-    /// The caller avoids these.
+    /// The peers that the caller avoids.
     avoid: Vec<PeerId>,
-    /// The healthy peers that should have the block, which are tried first. `None` when all others were added too: that
-    /// takes time in a large cluster, and is rarely needed.
+    /// The healthy peers that should have the block, which are tried first. `None` once all other
+    /// peers were added to `untried`, which takes time in a large cluster, and is rarely needed.
     places: Option<Vec<PeerId>>,
     replies: FuturesUnordered<Answer>,
     /// Peers that may have the block but did not answer.
@@ -43,7 +43,7 @@ struct BlockRead {
     damaged: Vec<PeerId>,
     /// Whether the pieces of the block were searched for.
     has_searched: bool,
-    /// When the second of the places may be asked. `None` if there is none, or that time has passed.
+    /// The delay after which the second peer may be asked. `None` if there is none, or that time has passed.
     early_hedge: Option<Duration>,
 }
 
@@ -261,7 +261,7 @@ impl Shared {
         candidates
     }
 
-    /// How good peers are now; 0 is best.
+    /// A function that ranks peers by their current health; 0 is best.
     pub(super) fn ranking(&self) -> impl Fn(PeerId) -> u8 {
         let health = self.peers.health().borrow().clone();
         move |peer| match health.get(&peer) {

@@ -15,14 +15,14 @@ use super::coded::Stripe;
 use crate::hedge::HEDGE_DELAY;
 use crate::{PeerError, Refusal, Request, Response};
 
-/// A peer gives its disk all ranges of a request at once. A hard disk reads this many within [`HEDGE_DELAY`].
+/// The most ranges per request. The disk gets all at once, and a hard disk reads this many within [`HEDGE_DELAY`].
 const RANGES_MAX: usize = 64;
 const OUTDATED_FOR: Duration = Duration::from_secs(60);
 
-/// How long the source of a block is remembered. A wrong one only sends the caller the slow way.
+/// How long the source of a block is remembered. A stale one only makes the caller fall back to single reads.
 const REMEMBERED_FOR: Duration = Duration::from_millis(100);
 
-/// Where the blocks of the last reads are: their pieces, or the nearest copy. A scan of an aged volume meets each many times.
+/// Caches where recently read blocks are: their pieces, or the nearest copy. Scans of aged volumes revisit them often.
 #[derive(Default)]
 pub(super) struct Sources {
     blocks: BTreeMap<BlockRef, (Option<Stripe>, Option<PeerId>)>,
@@ -42,7 +42,7 @@ pub(super) fn read_many(
     ranges: &[(BlockRef, ByteRange)],
 ) -> BoxFuture<'static, Vec<Option<Bytes>>> {
     let (mut open, mut full) = (BTreeMap::<PeerId, Batch>::new(), Vec::new());
-    // Taken out, so that other threads need not wait.
+    // Take the cache out of its mutex, so that other threads need not wait.
     let (mut sources, now) = (std::mem::take(&mut *shared.sources.lock()), Instant::now());
     if sources.until < Some(now) {
         sources = Sources { until: Some(now + REMEMBERED_FOR), ..Sources::default() };

@@ -17,7 +17,7 @@ use crate::judge::PATIENCE;
 use crate::write::{Event, ReplicatedWrite};
 use crate::{PeerError, Refusal, Request, Response};
 
-/// How often a change that waits asks the judge.
+/// How often a pending change asks the judge whether to keep waiting.
 const TICK: Duration = Duration::from_millis(125);
 /// The shortest time between two warnings about failed requests to the same peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -27,15 +27,15 @@ pub(super) type Answer = (PeerId, Result<Response, PeerError>);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
-    /// It ends at the first failure, so that the writer can continue without that peer.
+    /// An append ends at the first failure, so that the writer can continue without that peer.
     Append(VolumeId),
-    /// It waits for avoided peers too until so many have succeeded: a recovery cannot choose others.
+    /// A seal waits even for avoided peers until `needed` have succeeded: a recovery cannot choose others.
     Seal {
         block: BlockRef,
         needed: usize,
     },
     Put(BlockRef),
-    /// It waits for avoided peers too, but not for long: the writer needs the space on the others.
+    /// A deletion waits even for avoided peers, but not for long: the writer needs the space on the others.
     Delete,
 }
 
@@ -54,13 +54,13 @@ impl Shared {
         if let Change::Append(_) = change {
             return Arc::clone(self).collect(peers, change, answers).boxed();
         }
-        // Only writers poll without delay. A reply that is picked up late would look slow.
+        // Use a task: only writers poll without delay, and a reply that is picked up late would look slow.
         let task = tokio::spawn(Arc::clone(self).collect(peers.clone(), change, answers));
         let ended = AbortOnDropHandle::new(task);
         ended.map(|it| it.unwrap_or(Err(ReplicationError::Lost { failed: peers }))).boxed()
     }
 
-    /// The outcome of a change that all of `peers` have been sent.
+    /// Waits for the outcome of a change that was sent to all of `peers`.
     pub(super) async fn collect(
         self: Arc<Self>,
         peers: Vec<PeerId>,

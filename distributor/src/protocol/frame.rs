@@ -49,7 +49,7 @@ pub(crate) struct Head {
     pub(crate) id: u64,
 }
 
-/// That of a notice. No request has its ID.
+/// The head of a notice. No request has its ID.
 pub(crate) const NOTICE: Head = Head { op: REPLY, flags: 0, status: 0, id: 0 };
 
 /// A received frame.

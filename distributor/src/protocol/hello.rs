@@ -72,7 +72,7 @@ impl Hello {
         Self::decode_as(VERSION, bytes)
     }
 
-    /// `None` if it does not ask to be forwarded.
+    /// Decodes a hello that asks to be forwarded. `None` for any other.
     pub(crate) fn to_forward(bytes: &[u8; Self::LEN]) -> Option<Self> {
         Self::decode_as(FORWARD, bytes).ok()
     }

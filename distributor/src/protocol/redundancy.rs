@@ -13,9 +13,9 @@ pub struct Redundancy {
     pub missing_bytes: u64,
     /// Blocks that are stored in pieces.
     pub coded: u64,
-    /// Those of them with too few pieces on peers that answer. They are not among `blocks`.
+    /// The coded blocks with too few pieces on peers that answer. They are not counted in `blocks`.
     pub unreadable: u64,
-    /// The volume of one of those.
+    /// The volume of one of the unreadable blocks.
     pub unreadable_volume: Option<VolumeId>,
 }
 

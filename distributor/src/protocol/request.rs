@@ -88,9 +88,9 @@ pub enum Request {
     Status,
     /// The status with all its fields. A daemon without feature level 9 answers [`Invalid`](crate::Refusal::Invalid).
     FullStatus,
-    /// Fails as a whole if any range cannot be read. Like the one above, it needs feature level 9.
+    /// Reads ranges of several blocks. Fails as a whole if any range cannot be read. Needs feature level 9.
     ReadMany(Vec<(BlockRef, ByteRange)>),
-    /// Asks which copies and pieces of these blocks the peer has. This and the next ones need feature level 9 too.
+    /// Asks which copies and pieces of these blocks the peer has. It and the next two requests need feature level 9.
     Parts(Vec<BlockRef>),
     /// Stores a piece durably, by the rules for repairs. `seal` is that of its block.
     PutPiece {
@@ -151,7 +151,7 @@ impl Request {
         }
     }
 
-    /// How many bytes it reads, if it is a read of ranges.
+    /// The number of bytes that the request reads, if it is a read of ranges.
     pub(crate) fn read_bytes(&self) -> Option<u64> {
         match self {
             Request::Read { ranges, .. } => Some(total_length(ranges)),
@@ -236,7 +236,7 @@ impl Request {
             APPEND => {
                 let (block, epoch, offset) = Field::take(fields)?;
                 let data = std::mem::take(fields);
-                // Without the fields before the data.
+                // Derive the CRC of the data from that of the body, by removing the fields before the data.
                 let before = crc32fast::hash(&encode(&(block, epoch, offset)));
                 let data_crc = crc ^ joined_crc(before, 0, data.len());
                 let data = Payload::new(data, data_crc);

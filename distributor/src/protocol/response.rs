@@ -72,13 +72,13 @@ pub struct Status {
     pub counted_revision: Option<Revision>,
     /// How many of the blocks that this peer counts have all their copies on its host, though they should not.
     pub blocks_on_one_host: u64,
-    /// Bytes by which clients have made the store grow, for each day. `None` until that is known.
+    /// The growth of the store through client writes, in bytes per day. `None` until that is known.
     pub growth_per_day: Option<i64>,
-    /// Whether it refuses writers and recoveries as [unchecked](Refusal::Unchecked).
+    /// Whether the peer refuses writers and recoveries as [unchecked](Refusal::Unchecked).
     pub is_unchecked: bool,
-    /// How long syncs have taken throughout the last 20 s; 0 just after a start. Older versions do not say it.
+    /// The sync latency that was sustained over the last 20 s; 0 just after a start. `None` from older versions.
     pub sustained_sync_micros: Option<u64>,
-    /// The same for reads; 0 if it is not known.
+    /// The read latency that was sustained over the last 20 s; 0 if it is not known.
     pub sustained_read_micros: u64,
 }
 
@@ -93,7 +93,7 @@ pub enum Response {
     Blocks(Vec<(BlockRef, BlockState)>),
     Status(Status),
     FullStatus(Status),
-    /// Without a state: the peer remembers that this block was deleted.
+    /// The parts that the peer has. An entry without a state means that it remembers the block as deleted.
     Parts(Vec<(BlockRef, Option<BlockState>)>),
     SyncedLength(Option<u32>),
 }

@@ -26,12 +26,12 @@ use super::targets::{Goal, Local};
 use crate::parts::{Part, Parts};
 use crate::{Request, Usage};
 
-/// What a look at some local parts has found.
+/// The result of checking a batch of local parts.
 #[derive(Default)]
 pub(super) struct Checked {
     /// The copies to which the usual rules apply.
     pub(super) copies: Vec<Local>,
-    /// One for each of the other parts, except the deleted and the changed ones.
+    /// One finding for each of the other parts, except the deleted and the changed ones.
     pub(super) findings: Vec<Finding>,
     pub(super) tasks: Vec<Task>,
     pub(super) deleted: Vec<BlockRef>,
@@ -41,7 +41,7 @@ pub(super) struct Checked {
     pub(super) lacks_answers: bool,
 }
 
-/// A job, with how its block was counted.
+/// A steward's job, with the copies that were counted for its block.
 pub(super) struct Task {
     job: StewardJob,
     pub(super) copies: Copies,
@@ -55,7 +55,7 @@ impl Task {
         self.job.make.len()
     }
 
-    /// The first round in which it is due.
+    /// The first round in which the task is due.
     pub(super) fn round(&self) -> Round {
         if self.parts() == 0 { Round::Drop } else { Round::Copy(self.copies.margin()) }
     }
@@ -108,7 +108,7 @@ impl Pass<'_> {
         peer == self.context.this_peer || self.context.peers.is_up(peer)
     }
 
-    /// Takes out the pieces that are in place, as are all others of their blocks. Nearly all are, and only those places are asked.
+    /// Extracts the pieces of blocks with all pieces in place, which is nearly all. Asks only the expected peers.
     async fn take_complete(&self, coded: &mut Vec<Local>) -> Vec<(BlockRef, Copies)> {
         let this_peer = self.context.this_peer;
         let mut questions: BTreeMap<PeerId, Vec<BlockRef>> = BTreeMap::new();
@@ -133,8 +133,8 @@ impl Pass<'_> {
         complete
     }
 
-    /// Plans by what all peers have. They answer at different moments, so a part that moves can be missed. So a block counts
-    /// as degraded only after a second look.
+    /// Plans from the parts that all peers report. They answer at different moments and can miss a
+    /// part that moves, so a block counts as degraded only after a second query.
     async fn plan_coded(&self, coded: Vec<Local>, checked: &mut Checked) -> Vec<(Local, PartPlan)> {
         let mut planned = self.look(coded, checked).await;
         let seems_degraded = |(_, plan): &mut (Local, PartPlan)| match plan {
@@ -193,7 +193,7 @@ impl Pass<'_> {
         sites.collect()
     }
 
-    /// Returns the tasks whose blocks have all their parts now.
+    /// Makes the missing parts. Returns the tasks whose blocks have all their parts now.
     pub(super) async fn make_parts<'t>(
         &self,
         tasks: &'t [Task],
@@ -213,7 +213,7 @@ impl Pass<'_> {
         made.into_iter().flatten().collect()
     }
 
-    /// Releases the surplus of the blocks whose places verify their parts. Returns for how many blocks that has failed.
+    /// Releases the surplus parts of blocks whose needed parts are verified. Returns for how many blocks that failed.
     pub(super) async fn release(&self, tasks: &[&Task]) -> usize {
         let jobs: Vec<&StewardJob> =
             tasks.iter().map(|task| &task.job).filter(|job| !job.release.is_empty()).collect();
@@ -242,8 +242,8 @@ impl Pass<'_> {
         count - jobs.len()
     }
 
-    /// The jobs that release no copy which a recovery may look for. The view cannot tell: if it has missed the end of a restore,
-    /// the new log looks cold too.
+    /// Keeps the jobs that release no copy which a recovery may look for. This asks the metadata,
+    /// not the view: if the view has missed the end of a restore, the new log looks cold too.
     async fn outside_of_windows<'j>(&self, mut jobs: Vec<&'j StewardJob>) -> Vec<&'j StewardJob> {
         let with_copies: Vec<_> =
             jobs.extract_if(.., |job| job.release.iter().any(Part::is_copy)).collect();

@@ -40,7 +40,7 @@ pub(super) struct Context {
     pub(super) work: StoreWork,
     pub(super) pacer: Arc<Pacer>,
     pub(super) cooling_pacer: Arc<Pacer>,
-    /// The limit that the user has set.
+    /// The rate limit that the user has set.
     pub(super) rate: Arc<RateLimit>,
     /// Peers that count as having no room for pieces until the given time.
     pub(super) refusing: Arc<Mutex<BTreeMap<PeerId, Instant>>>,

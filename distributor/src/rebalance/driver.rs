@@ -1,9 +1,9 @@
 //! Starts passes over all local blocks: when the ring, a volume or a peer has changed, and every
 //! few minutes; less often in a large store.
 //!
-//! Scripts stop the next host when all peers say that no block is unchecked and none lacks a copy. So a count holds only
-//! while [`Changes::confirm_count`] finds that nothing has changed since it began. Only that function calls the blocks
-//! checked, and says for which revision. When it ends, they are unchecked, and a pass follows.
+//! Scripts stop the next host when all peers say that no block is unchecked and none lacks a copy. So a count holds
+//! only while [`Changes::confirm_count`] finds that nothing has changed since it began. Only that function reports the
+//! blocks as checked, and for which revision. When it returns, they are unchecked again, and a pass follows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const PERIOD: Duration = Duration::from_secs(300);
 
 /// Copies are counted again when blocks were added, sealed or deleted, but not more often than this.
 const MIN_RECOUNT: Duration = Duration::from_secs(20);
-/// Counts take at most this part of the time while copies are missing, and otherwise. A failure starts one at once.
+/// Counting takes at most 1/20 of the time while copies are missing, else 1/1000. A failure starts a count at once.
 const SHARE_WITH_GAPS: u32 = 20;
 const ROUTINE_SHARE: u32 = 1000;
 const ROUTINE_MAX: Duration = Duration::from_secs(4 * 3600);
@@ -50,8 +50,8 @@ const PACE: Pace = Pace {
     rest_max: Duration::from_secs(10),
 };
 
-/// Data that has only become cold takes a small part of the time while clients are active. A log moves from peer to peer,
-/// so they count as active for longer.
+/// The pace for data that only moves because it is cold: a small part of the time while clients are
+/// active. A log moves from peer to peer, so clients count as active for longer.
 const COOLING_PACE: Pace = Pace { active_for: Duration::from_secs(2), rest_factor: 30, ..PACE };
 /// The delay after a change before a pass starts, because changes often come in groups.
 const DEBOUNCE: Duration = Duration::from_millis(500);
@@ -179,12 +179,12 @@ struct Passes {
     context: Context,
     trigger: Arc<Notify>,
     changes: Changes,
-    /// For passes that leave something to do. That is no failure, and a change ends the pause.
+    /// The pause after a pass that leaves work to do. Such a pass is no failure, and a change ends the pause.
     backoff: Backoff,
-    /// What the next pass can take over from the last one, and when and for which inventory that was found.
+    /// The findings that the next pass can reuse, and the time and the inventory for which they were made.
     survey: Option<Survey>,
     surveyed: (Instant, (u64, u64)),
-    /// The last pass, until the wait after it begins.
+    /// The outcome of the last pass, until the wait after it begins.
     last: Option<Outcome>,
 }
 
@@ -209,7 +209,7 @@ impl Worker for Passes {
         if outcome.made_progress || is_done {
             backoff.reset();
         }
-        // More than a millisecond for each block was not work, but a wait for a slow peer.
+        // Time beyond a millisecond per block was not work, but a wait for a slow peer.
         let work = outcome.counting.min(Duration::from_millis(blocks.0));
         let recount = recount_delay(&outcome, work, backoff.pause());
         // Blocks that came or went during the pass count as a change too: it may have missed them.
@@ -250,7 +250,7 @@ impl Worker for Passes {
 
     async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
         if run.is_requested() {
-            // Nothing confirms the last count meanwhile.
+            // Nothing confirms the last count while the view catches up, so withdraw it.
             self.hold();
             self.context.view.catch_up().await?;
         }
@@ -285,9 +285,9 @@ impl Worker for Passes {
     }
 }
 
-/// The least time until the next pass, if nothing changes. The last one has counted for `work`, and `backoff` is for retries.
+/// The least time until the next pass if nothing changes. `work` is the last count's duration, `backoff` for retries.
 fn recount_delay(last: &Outcome, work: Duration, backoff: Duration) -> Duration {
-    // A store that takes less than a second to count is not worth an outdated number.
+    // A store that is counted in less than a second is recounted often, because that is cheap.
     let is_small = work < Duration::from_secs(1);
     if last.is_unfinished() && (is_small || last.made_progress || last.is_interrupted) {
         backoff
@@ -312,7 +312,7 @@ struct Changes {
 #[derive(Default)]
 struct Inputs {
     places: Places,
-    /// How far the data of each volume is cold. A new mark costs no copy, so it outdates no count.
+    /// The cold mark of each volume. A new mark loses no copy, so it does not invalidate a count.
     marks: Vec<(VolumeId, Mark)>,
     deleted_volumes: Option<u64>,
     volumes: Option<Revision>,
@@ -325,7 +325,7 @@ struct Places {
     ring: Option<RingVersion>,
     /// The peers without a session. Their blocks have fewer copies now.
     absent: BTreeSet<PeerId>,
-    /// The logs that leave out a peer, or follow another ring. Nothing else shows what they lack once they have moved on.
+    /// The logs that exclude a peer or use another ring. Nothing else shows their missing copies after they move on.
     logs: Vec<BlockRef>,
 }
 
@@ -362,7 +362,7 @@ impl Changes {
         Self { view, health, last_inputs: Inputs::default(), last_health: HealthMap::default() }
     }
 
-    /// Notes what the next count is for. Returns whether the last one was for the same.
+    /// Records the inputs of the next count. Returns whether they are the same as for the last one.
     fn record(&mut self) -> bool {
         let (inputs, health) = (Inputs::of(&self.view.read()), Arc::clone(&self.health.borrow()));
         let is_same = inputs.places == self.last_inputs.places
@@ -374,11 +374,11 @@ impl Changes {
 
     /// Whether the last count holds for what is known now.
     fn is_count_valid(&self, known: &Known) -> bool {
-        // A peer that has reconnected is up since another time.
+        // A peer that has reconnected has another `since`, so its health differs too.
         Places::of(known) == self.last_inputs.places && *self.health.borrow() == self.last_health
     }
 
-    /// Reports that the last count holds, as long as it does. That of an interrupted pass never does.
+    /// Reports the last count as valid until it is outdated. The count of an interrupted pass is never reported.
     async fn confirm_count(&self, keeper: &Keeper, last: &Outcome) {
         let is_outdated = |known: &Known| {
             if !self.is_count_valid(known) {
@@ -388,7 +388,7 @@ impl Changes {
                 let mut progress = keeper.progress();
                 progress.ring = self.last_inputs.places.ring.unwrap_or_default().0;
                 progress.unchecked_blocks = 0;
-                // Who waits for the blocks to be in place must also wait for the pass that a new mark starts.
+                // A caller that waits for the blocks to be in place must also wait for the pass that a new mark starts.
                 progress.counted_revision = match marks(known) == self.last_inputs.marks {
                     true => known.revision(),
                     false => progress.counted_revision.max(self.last_inputs.revision),

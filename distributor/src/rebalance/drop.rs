@@ -22,7 +22,7 @@ use crate::{Request, Response, StateQuery};
 /// timeout.
 const MAX_VERIFIED_BYTES: u64 = 16 << 20;
 
-/// What has become of misplaced copies. The others must be tried again.
+/// The numbers of misplaced copies that were dropped or are blocked. The others must be tried again.
 #[derive(Default)]
 pub(super) struct Drops {
     pub(super) dropped: usize,

@@ -30,7 +30,7 @@ const BATCH: usize = 512;
 
 /// The largest number of copies that are sent at the same time.
 pub(super) const MAX_PUSHES: usize = 4;
-/// The same for cold data. The copies that arrive during a sync of a slow disk share the next one.
+/// The limit for copies of cold data. Those that arrive during a sync of a slow disk share the next sync.
 const MAX_COLD_PUSHES: usize = 16;
 
 pub(super) struct Pass<'a> {
@@ -50,7 +50,7 @@ struct Planned {
     sealed: SealedBlock,
     plan: BlockPlan,
     finding: Finding,
-    /// Whether it is on its way to the cold class, and has all its copies meanwhile.
+    /// Whether the block is moving to the cold class, and has all its copies meanwhile.
     is_cooling: bool,
 }
 
@@ -62,9 +62,9 @@ pub(super) struct SealedBlock {
 }
 
 impl<'a> Pass<'a> {
-    /// Checks all local blocks and does what is possible now. With the `survey` of the last pass, it checks only
-    /// what was wrong then. Leaves its own there. Some blocks still count as unchecked afterwards: the caller
-    /// knows whether the result is outdated.
+    /// Checks all local blocks and does what is possible now. With the `survey` of the last pass,
+    /// it checks only what was wrong then. It stores its own survey there. Some blocks still count
+    /// as unchecked afterwards: the caller knows whether the result is outdated.
     pub(super) async fn run(
         context: &'a Context,
         run: &'a Run<'a>,
@@ -170,7 +170,7 @@ impl<'a> Pass<'a> {
         let mut replies = self.ask_targets(&sealed).await;
         self.drop_deleted(self.missed_deletions(&replies).await).await;
         self.ask_others(&sealed, &mut replies).await;
-        // A slow peer delays the questions. What a writer has deleted meanwhile lacks no copies.
+        // A slow peer delays the replies. Blocks that a writer has deleted meanwhile must not count as lacking copies.
         sealed.retain(|it| self.context.keeper.store().state(it.block).is_some());
         let plan = |sealed: SealedBlock| {
             let replies = replies.remove(&sealed.block).unwrap_or_default();
@@ -232,7 +232,7 @@ impl<'a> Pass<'a> {
 
     fn plan(&self, sealed: SealedBlock, replies: &BTreeMap<PeerId, RemoteCopy>) -> Planned {
         let (this_peer, SealedBlock { seal, targets, .. }) = (self.context.this_peer, &sealed);
-        // Daemons before level 9 take no turns, and there is no cold data while they run.
+        // Daemons before level 9 do not take turns in pushing, and there is no cold data while they run.
         let turn = targets.cold.as_ref().map_or(0, |_| seal.crc as usize);
         let mut plan = plan_block(this_peer, *seal, &targets.peers, replies, turn);
         let lacks = |peer| {
@@ -274,8 +274,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// The blocks that no other target has, and that one remembers as deleted. A peer that is slow or was down has many. They
-    /// would count as last copies, and be sent before all others.
+    /// The blocks that no other target has, and that some target remembers as deleted. A peer that is slow or was down
+    /// has many of them. They would count as last copies, and be sent before all others.
     async fn missed_deletions(
         &self,
         replies: &BTreeMap<BlockRef, BTreeMap<PeerId, RemoteCopy>>,
@@ -350,7 +350,7 @@ impl<'a> Pass<'a> {
         copies
     }
 
-    /// Asks the peers that should not have the incomplete blocks whether they have them. Their copies
+    /// Asks the peers that are not targets whether they have the incomplete blocks. Their copies
     /// count until they are dropped.
     async fn ask_others(
         &self,
@@ -392,7 +392,7 @@ impl<'a> Pass<'a> {
         self.tally.show_progress();
     }
 
-    /// A peer that is nearly full itself may fill the cold class.
+    /// The urgency of moving cold data. A peer that is nearly full itself may fill up the cold class.
     fn cooling(&self) -> Urgency {
         if self.context.keeper.usage().is_nearly_full() {
             Urgency::Normal

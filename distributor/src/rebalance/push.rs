@@ -19,18 +19,18 @@ const REFUSAL_BACKOFF: Duration = Duration::from_secs(60);
 /// A cold move counts as at least this long, so that a fast disk does not fill the link of active clients.
 const COOLING_STEP_MIN: Duration = Duration::from_millis(1);
 
-/// How much a copy is needed.
+/// How urgently a copy is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// The block is safe, and has only become cold. Like the next one, but it gives way to clients even more.
+    /// The block is safe, and has only become cold. Like `CanWait`, but the move yields to clients even more.
     Cooling,
-    /// It leaves the last room of a peer to the writers: the blocks of a dead disk go to the other disks of its host, and
-    /// when those are full, so is the cluster. Nor must cold data fill its class.
+    /// The move skips nearly full peers, to leave their space to the writers: the blocks of a dead disk go to the other
+    /// disks of its host, and when those are full, so is the cluster. Nor must cold data fill its class.
     CanWait,
     Normal,
     /// Pieces replace copies on peers that are nearly full, so they may use a part of the reserve.
     FreesSpace,
-    /// One more failure loses the block, so it does not give way to clients.
+    /// One more failure loses the block, so the move does not yield to clients.
     LastCopy,
 }
 
@@ -79,8 +79,8 @@ pub(super) async fn move_one(
     }
 }
 
-/// Whether a peer has room for a move now. It defends only its reserve itself, and its last report lacks what other peers
-/// have sent since. So it takes at most the moves in flight beyond the limit of one that can wait.
+/// Whether a peer has room for a move now. The peer itself only protects its reserve, and its last report lacks what
+/// others have sent since. So moves that can wait ask again, and only those in flight can exceed their limit.
 pub(super) async fn still_fits(
     peers: &dyn Peers,
     peer: PeerId,
@@ -96,8 +96,8 @@ pub(super) async fn still_fits(
     }
 }
 
-/// Sends `bytes` within the limits of the user, and gives way to clients. `prepare` is the work of this peer, and returns the
-/// delivery.
+/// Sends `bytes` within the user's rate limits, and yields to clients. `prepare` does the local
+/// work, and returns the future that delivers the data.
 pub(super) async fn paced<Delivery: Future<Output = bool>>(
     context: &Context,
     bytes: u64,
@@ -120,7 +120,7 @@ pub(super) async fn paced<Delivery: Future<Output = bool>>(
     let deliver = |delivery| OptionFuture::from(delivery).map(|is_stored| is_stored == Some(true));
     match urgency {
         Urgency::LastCopy => prepare.then(deliver).await,
-        // No client of this peer waits while a slow disk of another one syncs.
+        // The delivery is not paced: no client of this peer waits while another peer's slow disk syncs.
         Urgency::Cooling => {
             let step = async { join(prepare, sleep(COOLING_STEP_MIN)).await.0 };
             context.cooling_pacer.run_within(period, || load.activity(), step).then(deliver).await
@@ -129,7 +129,7 @@ pub(super) async fn paced<Delivery: Future<Output = bool>>(
     }
 }
 
-/// Reads the local copy, and returns its delivery.
+/// Reads the local copy, and returns the future that delivers it to `peer`.
 async fn read_copy(
     context: &Context,
     block: BlockRef,

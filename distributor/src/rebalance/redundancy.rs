@@ -21,7 +21,7 @@ pub(crate) struct Copies {
     pub(crate) live: usize,
     /// Number of peers that should have it.
     pub(crate) wanted: usize,
-    /// How many of these do not have it.
+    /// The number of peers that should have it but do not.
     pub(crate) missing: usize,
     /// Whether this peer counts the block.
     pub(crate) is_counted: bool,
@@ -42,7 +42,7 @@ impl Copies {
         elsewhere: &BTreeSet<PeerId>,
     ) -> Self {
         let Targets { peers: targets, is_being_written, .. } = targets;
-        // The seal is on its way. If it does not arrive, the writer moves to other peers, and the block counts.
+        // Not counted while its seal is in transit. If that never arrives, the writer moves on, and it counts.
         let is_open = |peer| replies.get(peer) == Some(&RemoteCopy::Unsealed { is_open: true });
         let awaits_seal = *is_being_written && targets.iter().any(is_open);
         let has = |peer: &PeerId| {
@@ -68,7 +68,7 @@ impl Copies {
         Self { live, wanted: live, missing: 0, is_counted, is_on_one_host: false, is_coded: true }
     }
 
-    /// How many failures the block is from its loss. Blocks with the lowest number are copied first.
+    /// The number of failures that would lose the block. Blocks with the lowest margin are copied first.
     pub(crate) fn margin(&self) -> usize {
         if self.is_on_one_host { 1 } else { self.live }
     }
@@ -88,7 +88,7 @@ impl Redundancy {
         }
     }
 
-    /// Records that a block that was counted has got another copy.
+    /// Records that a counted block has gained a copy.
     pub(crate) fn gain(&mut self, copies: &mut Copies, length: u32) {
         let before = *copies;
         copies.live += 1;

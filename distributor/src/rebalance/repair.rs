@@ -16,7 +16,7 @@ use crate::{Part, Parts, Request};
 enum Unrepaired {
     /// The other peer has no valid copy, or does not answer.
     NoCopy,
-    /// The local store does not take it.
+    /// The local store rejects the valid copy.
     NotStored,
 }
 

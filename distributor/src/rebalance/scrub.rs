@@ -18,7 +18,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(600);
 /// Number of blocks that are listed together.
 const PAGE: usize = 512;
 
-/// The worker that verifies a block at a time, and lets damaged ones be repaired. It goes on where it was before a restart.
+/// The worker that verifies one block at a time and has damaged ones repaired. It resumes after a restart.
 pub(super) struct Scrubber {
     context: Context,
     /// Determines the very first block: peers that started at the same one would verify all copies of a block at the same time.
@@ -44,7 +44,7 @@ impl Scrubber {
         }
     }
 
-    /// Returns whether the copy is damaged.
+    /// Verifies the next copy. Returns whether it is damaged.
     async fn verify_next(&self) -> bool {
         let (context, keeper) = (&self.context, &self.context.keeper);
         let mut position = keeper.counters().scrub;
@@ -125,7 +125,7 @@ pub(crate) fn scrub_progress(keeper: &Keeper) -> Scrub {
     Scrub { left_ms: left_ms.try_into().ok(), ended_ms: counters.scrub.ended_ms }
 }
 
-/// Whether a step comes to `start` or passes it. `None` is after the last block and before the first.
+/// Whether the step from `from` to `to` reaches or passes `start`. `None` is after the last block and before the first.
 fn reaches<T: Ord>(from: Option<T>, to: Option<T>, start: Option<T>) -> bool {
     if to.is_none() { start.is_none() || from < start } else { from < start && start <= to }
 }

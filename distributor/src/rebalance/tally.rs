@@ -1,6 +1,6 @@
 //! Counts what a pass finds and does, for copies and for pieces, and shows that in the status of the peer.
 //!
-//! `torusctl wait --healthy` rests on these counts, so nothing else changes them.
+//! `torusctl wait --healthy` relies on these counts, so nothing else changes them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const MAX_WRONG: usize = 1 << 16;
 pub(super) struct Survey {
     /// The blocks that are not sealed on exactly the right peers.
     pub(super) wrong: Vec<BlockRef>,
-    /// The copies of the others.
+    /// The redundancy of all other blocks.
     pub(super) others: Redundancy,
 }
 
@@ -32,14 +32,14 @@ pub(super) struct Outcome {
     /// Number of copies that cannot be handled before their volume changes: misplaced ones that are
     /// not sealed or in an open window, and copies of unknown volumes.
     pub(super) blocked: u64,
-    /// Whether a copy in the right place is unsettled, and no peer knows its seal. That is the end of a log after a power
-    /// failure, and has nowhere to move. The next writer seals or deletes it.
+    /// Whether a copy in the right place is unsettled, and no peer knows its seal. That is the end
+    /// of a log after a power failure, and cannot be moved. The next writer seals or deletes it.
     pub(super) has_unsettled: bool,
     /// Whether an open window uses another placement than the current ring, so that its new blocks
     /// will have to be moved.
     pub(super) has_other_placements: bool,
-    /// Whether a peer that answers lacked its copy. Only the next pass shows that it has one: another peer
-    /// that was to make it may have dropped its own instead, because the block was deleted.
+    /// Whether a peer that answers lacked its copy. Only the next pass can confirm that it has one now: the peer that
+    /// was to send it may have dropped its own instead, because the block was deleted.
     pub(super) found_gaps: bool,
     /// How long the first round took.
     pub(super) counting: Duration,
@@ -60,7 +60,7 @@ impl Outcome {
     }
 }
 
-/// What a pass does in one round over the blocks. In this order.
+/// The rounds of a pass over the blocks, in the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Round {
     /// Count copies, and settle unsettled ones.
@@ -113,7 +113,7 @@ pub(super) struct Tally<'a> {
     /// The rounds that must follow the first, and the number of copies to make or drop in them.
     rounds: BTreeSet<Round>,
     to_move: u64,
-    /// `None` if too many blocks are wrong, and after the first round.
+    /// The findings of the first round. `None` if too many blocks are wrong, and after that round.
     survey: Option<Survey>,
     /// The blocks of this batch that are not known to be right.
     doubtful: BTreeSet<BlockRef>,
@@ -145,18 +145,18 @@ impl<'a> Tally<'a> {
         self.round
     }
 
-    /// When the pass leaves the remaining cold data to the next one. That can take days, and must
-    /// not hold up other work.
+    /// The time at which the pass leaves the remaining cold data to the next pass. Moving it can
+    /// take days, and must not hold up other work.
     pub(super) fn cooling_ends(&self) -> Instant {
         self.began + (self.outcome.counting * 20).max(Duration::from_secs(60))
     }
 
-    /// These blocks count as wrong, unless a finding says otherwise before the end of the batch.
+    /// Begins a batch. Its blocks count as wrong, unless a finding says otherwise before the end of the batch.
     pub(super) fn begin_batch(&mut self, blocks: BTreeSet<BlockRef>) {
         self.doubtful = blocks;
     }
 
-    /// The first round counts the block, and decides which rounds must follow.
+    /// Adds a finding. In the first round, this counts the block and decides which rounds must follow.
     pub(super) fn add(&mut self, finding: &Finding) {
         let Finding { name, ref copies, size, moves, local, .. } = *finding;
         self.outcome.found_gaps |= finding.has_gaps;
@@ -197,7 +197,7 @@ impl<'a> Tally<'a> {
         (self.survey.take(), std::mem::take(&mut self.rounds))
     }
 
-    /// What is left is counted again in each round.
+    /// Begins a round. The remaining work is counted again in each round.
     pub(super) fn begin_round(&mut self, round: Round) {
         (self.round, self.outcome.to_retry, self.outcome.blocked) = (round, 0, 0);
     }
@@ -223,7 +223,7 @@ impl<'a> Tally<'a> {
         self.outcome.is_interrupted = true;
     }
 
-    /// A peer that is up has not said what it has, and must be asked again.
+    /// Records that a peer that is up has not answered, and must be asked again.
     pub(super) fn miss_answer(&mut self) {
         self.outcome.found_gaps = true;
     }
@@ -240,13 +240,13 @@ impl<'a> Tally<'a> {
         self.outcome.made_progress = true;
     }
 
-    /// So many of the moves and drops that the first round has found are done.
+    /// Records that `count` of the moves and drops that the first round has found are done.
     pub(super) fn moved(&mut self, count: usize) {
         self.to_move = self.to_move.saturating_sub(count as u64);
         self.outcome.made_progress |= count > 0;
     }
 
-    /// A block has got another copy of `size` bytes, perhaps on another host.
+    /// Records that a block has gained a copy of `size` bytes, on another host if `is_elsewhere`.
     pub(super) fn gain_copy(&self, copies: &mut Copies, size: u32, is_elsewhere: bool) {
         let mut progress = self.keeper.progress();
         progress.redundancy.gain(copies, size);
@@ -256,7 +256,7 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// A block has got `count` parts of `size` bytes.
+    /// Records that a block has gained `count` parts of `size` bytes.
     pub(super) fn gain_parts(&self, copies: &Copies, count: usize, size: u32) {
         self.keeper.progress().redundancy.gain_parts(copies, count, size);
     }

@@ -13,11 +13,11 @@ use crate::{Part, Placer};
 pub(super) struct Targets {
     /// The peers that should store it, in the order of the ring.
     pub(super) peers: Vec<PeerId>,
-    /// Whether this peer keeps its copy even if it is not one of them.
+    /// Whether this peer keeps its copy even if it is not among `peers`.
     pub(super) is_kept: bool,
-    /// Whether their class has too few peers or hosts.
+    /// Whether the block's class has too few peers or hosts.
     pub(super) is_short: bool,
-    /// Set if the block belongs to the cold class.
+    /// The cold layout, if the block belongs to the cold class.
     pub(super) cold: Option<Layout>,
     /// See [`is_being_written`].
     pub(super) is_being_written: bool,
@@ -26,7 +26,7 @@ pub(super) struct Targets {
 /// The parts that a block should have, if it has pieces or should have them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Goal {
-    /// `None`: it goes back to copies.
+    /// The erasure code. `None` if the block goes back to copies.
     pub(super) code: Option<ErasureCode>,
     pub(super) places: Vec<(BlockRef, PeerId)>,
     /// Whether the ring has a place for every part.
@@ -38,13 +38,13 @@ pub(super) struct Goal {
     pub(super) relief: Relief,
 }
 
-/// What the pieces of a block do for the disks that have its copies.
+/// How coding a block relieves the disks that have its copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relief {
     None,
-    /// They take less space there.
+    /// The pieces take less space on the same disks.
     Smaller,
-    /// They are on other disks.
+    /// The pieces go to disks of another class.
     OtherClass,
 }
 
@@ -52,7 +52,7 @@ pub(super) enum Relief {
 pub(super) struct Local {
     pub(super) name: BlockRef,
     pub(super) state: BlockState,
-    /// Those of the copies of its block.
+    /// The targets of the copies of its block.
     pub(super) targets: Targets,
     pub(super) goal: Option<Goal>,
 }
@@ -127,8 +127,8 @@ impl Finder {
         Self { this_peer, is_short: BTreeMap::new() }
     }
 
-    /// `placer` must be the same in all calls, and `volume` from the time of its version. `has_room` says whether a peer
-    /// takes cold data.
+    /// Finds the targets of a block. `placer` must be the same in all calls, and `volume` from the
+    /// time of its version. `has_room` says whether a peer takes cold data.
     ///
     /// A copy is kept in three cases. A class that has lost peers cannot take over all copies. The volume may have got its
     /// first home since. And if this peer has the block's cold place, others may know a later mark, and drop

@@ -21,7 +21,7 @@ pub(super) fn other_placements(
     volumes.filter_map(start)
 }
 
-/// The open windows that contain a block of `volume`. None if a checkpoint already includes it.
+/// The open windows that contain a block of `volume`. Empty if a checkpoint already includes it.
 pub(super) fn windows_of(volume: &Volume, block: BlockRef) -> impl Iterator<Item = &Window> {
     let is_past = volume.head.as_ref().is_some_and(|head| {
         let position = &head.position;

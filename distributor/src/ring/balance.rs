@@ -18,10 +18,10 @@ const GOOD: f64 = 0.98;
 const GAIN_MIN: f64 = 0.02;
 /// No member's correction is more than this many times that of another.
 const CORRECTION_MAX: f64 = 32.0;
-/// The shares of pieces are estimated from so many blocks for each member, and those of copies are exact.
+/// The number of sample blocks per member from which the shares of pieces are estimated. Shares of copies are exact.
 const SAMPLES: u64 = 1000;
 
-/// Knows what a cluster stores.
+/// Computes the weights of a ring from the volumes of a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Balancer<'a> {
     pub volumes: &'a [Volume],
@@ -76,7 +76,7 @@ impl Trial {
         let most = CORRECTION_MAX * corrections.iter().copied().fold(f64::MAX, f64::min);
         let sizes = self.ring.members.iter().map(|it| it.size() as f64);
         let weights = sizes.clone().zip(corrections).map(|(size, it)| size * it.min(most));
-        // So a member that an older program adds gets about the right share.
+        // Keep the sum equal to that of the sizes, so a member that an older program adds gets about its share.
         let scale = sizes.sum::<f64>() / weights.clone().sum::<f64>();
         for (member, weight) in ring.members.iter_mut().zip(weights) {
             (member.size, member.weight) =
@@ -87,7 +87,7 @@ impl Trial {
 }
 
 impl Balancer<'_> {
-    /// The part of the usable space that is written when the first member is full.
+    /// The fraction of the usable space that is written when the first member is full.
     pub fn evenness(&self, ring: &Ring) -> f64 {
         self.demand(ring).trial(ring.clone()).evenness()
     }
@@ -100,8 +100,8 @@ impl Balancer<'_> {
             .filter(|it| *it < 0.95 && demand.trial(now.step(1.0)).evenness() >= it + GAIN_MIN)
     }
 
-    /// The ring with better weights. They stay if the gain is small, and while a member is away: a rebuild must move only
-    /// its blocks.
+    /// The ring with better weights. The weights are kept if the gain is small, and while a member
+    /// is away: a rebuild must move only that member's blocks.
     pub fn balance(&self, ring: &Ring) -> Ring {
         if ring.kind != RingKind::Ketama
             || ring.members.iter().any(|it| it.is_away || it.weight == 0)
@@ -152,7 +152,7 @@ impl Balancer<'_> {
         Demand { pools, allowed }
     }
 
-    /// The bytes of the volumes by their form. One set of weights serves them all. The default decides in an empty cluster.
+    /// The bytes of the volumes by form. One set of weights serves them all. In an empty cluster the defaults decide.
     fn pools(&self, ring: &Ring, rooms: &BTreeMap<PeerId, u64>) -> BTreeMap<BlockForm, f64> {
         // Weights for blocks on any disk would make equal disks of one class fill unequally.
         let layouts = ring.members.iter().map(|it| Layout::on(it.class.clone(), ring.replication));
@@ -164,12 +164,12 @@ impl Balancer<'_> {
         let expected = |form: BlockForm| (form.clone(), form.usable(ring, rooms) as f64 / 100.0);
         let mut pools: BTreeMap<_, _> =
             defaults.into_iter().map(BlockForm::Copies).map(expected).collect();
-        // No weight changes where a single copy with a home is.
+        // Weights do not affect where a single copy with a home is, so such volumes are skipped.
         for volume in self.volumes.iter().filter(|it| it.layout(ring).only_host().is_none()) {
             let Some(head) = volume.head.as_ref().filter(|it| it.volume == volume.id) else {
                 continue;
             };
-            // The metadata does not say how much is young.
+            // The metadata does not say how much data is young, so assume a tenth.
             let (used, young) = (head.used_bytes as f64, volume.first_form(ring));
             *pools.entry(young).or_default() += used * 0.1;
             *pools.entry(volume.final_form(ring)).or_default() += used * 0.9;

@@ -24,16 +24,16 @@ use torus_metadata_core::RingMember;
 /// Number of points of a member of average weight.
 const POINTS_PER_MEMBER: u128 = 2048;
 
-/// The circles that this process uses. One takes a fifth of a millisecond for each member to compute, and most rings
-/// have the same: they differ in marks of absent members, or in copies.
+/// The circles that this process uses, for sharing. One takes 0.2 ms per member to compute, and most rings have the
+/// same circle: they differ only in which members are away, or in the number of copies.
 static IN_USE: Mutex<Vec<Weak<Points>>> = Mutex::new(Vec::new());
 
 /// The circle.
 #[derive(Debug, Default)]
 pub(super) struct Points {
-    /// All that it depends on.
+    /// The members and their weights, which determine the circle.
     weights: Vec<(PeerId, u64)>,
-    /// Each with the index of its member.
+    /// The points in ascending order, each with the index of its member.
     sorted: Vec<(u64, u32)>,
 }
 
@@ -91,7 +91,7 @@ impl Points {
         let (before, after) = self.sorted.split_at(start);
         let circle = after.iter().chain(before).map(|&(_, at)| at as usize);
         let mut seen = vec![false; members];
-        // The last ones have no points.
+        // Members without points come last.
         circle
             .chain(0..members)
             .filter(move |&at| !std::mem::replace(&mut seen[at], true))

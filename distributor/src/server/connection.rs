@@ -32,7 +32,7 @@ pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// a second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a client is told that a request is still arriving. Its requests for the status wait behind that one.
+/// How often a client is told that a request is still arriving. Its status requests are queued behind that request.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A reply of this many bytes is sent at once, while it is in the processor's cache.
@@ -126,7 +126,7 @@ pub(super) async fn serve(
 /// Answers a connection to a peer whose store cannot be opened.
 ///
 /// # Errors
-/// Always: what became of the connection.
+/// Always fails, with the refusal or the error that ended the connection.
 pub async fn refuse(
     identity: Identity,
     mut reader: impl AsyncRead + Unpin,
@@ -182,7 +182,7 @@ struct Session<'a> {
     /// An append that runs on the blocking pool.
     appending: Option<JoinHandle<()>>,
     counted: Counted,
-    /// `None`: the client may make all requests.
+    /// The user whose rights limit the requests. With `None`, the client may make all requests.
     user: Option<ConnectedUser>,
 }
 
@@ -216,7 +216,7 @@ impl Session<'_> {
         }
     }
 
-    /// Sends all replies that are ready in one write, and begins one sync for the others. It must precede any wait.
+    /// Sends all ready replies in one write, and begins one sync for the others. Call it before any wait.
     fn flush(&self) {
         self.outbox.flush();
         self.server.inner.syncer.begin();

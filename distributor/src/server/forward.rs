@@ -15,7 +15,7 @@ impl PeerServer {
         self.inner.view.get_or_init(|| view);
     }
 
-    /// Ends when either side closes. The peer does that if the daemon stays silent.
+    /// Forwards a connection until either side closes it. The target peer does so if the daemon stays silent.
     pub(super) async fn forward(
         &self,
         hello: Hello,

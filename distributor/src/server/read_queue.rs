@@ -1,7 +1,7 @@
 //! Decides which reads go to the disk, and how many at once. Pure.
 //!
-//! A sync waits behind all reads that the disk has. So the disk gets only as many as it serves without slowing down:
-//! a few if it has one arm, and many if it works in parallel. The others wait here, where volumes take turns.
+//! A sync waits behind all reads that the disk has. So the disk gets only as many as it serves without slowing down: a
+//! few if it is a hard disk, and many if it works in parallel. The others wait here, where volumes take turns.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -11,7 +11,7 @@ use torus_blockstore::VolumeId;
 
 const DEPTH_MIN: u32 = 3;
 const DEPTH_MAX: u32 = 256;
-/// A read that takes less has not waited long enough to matter.
+/// Reads that take less than this never reduce the queue depth.
 const QUICK: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct ReadQueue<T> {
     last_turn: Option<VolumeId>,
     running: u32,
     depth: u32,
-    /// The usual time of a read that has no others before it.
+    /// The average latency of a read that starts on an idle disk.
     alone: Option<Duration>,
 }
 

@@ -20,11 +20,11 @@ use crate::outbox::Outbox;
 pub(super) struct Waiter {
     pub(super) response: Response,
     pub(super) responder: Responder,
-    /// Only for a request of a client.
+    /// When the request began to wait. `None` unless it is a client's request.
     pub(super) waits_since: Option<Instant>,
 }
 
-/// Each with the number of the sync that it needs, in ascending order. Checks of the disk sync too, and their syncs count.
+/// Waiting replies with the number of the sync that each needs, in ascending order. Syncs of disk checks count too.
 type Waiters = Mutex<Vec<(u64, Waiter)>>;
 
 /// A handle to the sync thread. The thread ends after this is dropped.

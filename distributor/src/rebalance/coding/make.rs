@@ -55,7 +55,7 @@ pub(in crate::rebalance) fn put(part: Part, seal: Seal, data: Bytes, urgency: Ur
 }
 
 impl super::plan::StewardJob {
-    /// Returns the delivery of the parts, which says whether all were stored.
+    /// Makes the parts. Returns the future that delivers them and says whether all were stored.
     pub(super) async fn make_parts(&self, context: &Context) -> Option<impl Future<Output = bool>> {
         let block_size = context.keeper.usage().geometry.block_size;
         let fits = |part: &Part| still_fits(&*context.peers, part.peer, self.urgency, block_size);
@@ -81,7 +81,7 @@ impl super::plan::StewardJob {
         };
         let stored = join_all(self.make.iter().copied().zip(contents).map(send));
         let delivery = async { !stored.await.contains(&false) };
-        // On the disks of the copies, clients wait behind it. So it counts as work.
+        // On the same disks as the copies, the delivery delays clients, so it is paced as work.
         Some(if self.changes_class {
             Either::Left(delivery)
         } else {

@@ -18,7 +18,7 @@ use crate::rebalance::push::Urgency;
 use crate::rebalance::redundancy::Copies;
 use crate::rebalance::targets::{Goal, Relief};
 
-/// No code survives so many failures.
+/// The upper limit of a margin. No code survives this many failures.
 const MARGIN_MAX: usize = 3;
 
 /// What is known about the registered peers.
@@ -36,7 +36,7 @@ pub(super) struct Site {
 pub(super) enum PartPlan {
     /// The rules for copies apply.
     AsCopy,
-    /// There is nothing to do now. `is_pending`: the next pass may find that different.
+    /// There is nothing to do now. With `is_pending`, the next pass may find work.
     Wait {
         copies: Copies,
         is_pending: bool,
@@ -52,7 +52,7 @@ pub(super) struct StewardJob {
     pub(super) make: Vec<Part>,
     pub(super) urgency: Urgency,
     pub(super) changes_class: bool,
-    /// These must be verified before the next ones are released.
+    /// The parts that must be verified before those in `release` are released.
     pub(super) needed: Vec<Part>,
     pub(super) release: Vec<Part>,
 }
@@ -76,13 +76,13 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Part
     let has_copies = block.sources.iter().any(Part::is_copy);
     copies.is_counted = match is_complete {
         true => goal.code.is_some() && block.needed.first() == Some(&own),
-        // Otherwise the holders of the copies count it.
+        // Otherwise the steward counts the block, unless that is left to the holders of its copies.
         false => is_steward && (!has_copies || (can_complete && goal.code.is_some())),
     };
     if !can_complete && goal.code.is_some() {
         block.add_stand_ins(&mut make, urgency);
     }
-    // Nothing is released then, so a second piece on a peer would stay.
+    // If the goal cannot be completed, nothing is released, so a second piece on a peer would stay.
     if !can_complete && copies.live > 1 {
         make.retain(|new| new.is_copy() || block.sources.iter().all(|part| part.peer != new.peer));
     }
@@ -93,7 +93,7 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Part
         make.clear();
     }
     let release = if can_complete { block.surplus() } else { Vec::new() };
-    // The holders of the parts that are in place do not look for others, so none of them is the steward of those.
+    // Holders of correctly placed parts do not look for surplus ones, so each of those is released by its own holder.
     let is_acting = if is_complete { release.contains(&own) } else { is_steward };
     if is_acting && !(make.is_empty() && release.is_empty()) {
         let Block { sources, needed, .. } = block;
@@ -116,7 +116,7 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Part
     PartPlan::Wait { copies, is_pending }
 }
 
-/// A block as it is, and as it should be.
+/// The current and the desired parts of a block.
 struct Block<'a> {
     seal: Seal,
     goal: &'a Goal,
@@ -124,7 +124,7 @@ struct Block<'a> {
     sites: &'a Sites,
     /// The parts with this seal.
     sources: Vec<Part>,
-    /// The parts that it should have, and those of them that do not exist.
+    /// The parts that the block should have, and those of them that do not exist.
     needed: Vec<Part>,
     lacking: Vec<Part>,
 }
@@ -133,7 +133,7 @@ impl<'a> Block<'a> {
     fn new(seal: Seal, goal: &'a Goal, parts: &'a Parts, sites: &'a Sites) -> Self {
         let (sources, mut needed): (_, Vec<_>) =
             (parts.with_seal(seal), goal.parts(seal).collect());
-        // What is left of a lost block must not hold up a drain.
+        // The remaining parts of a lost block must not hold up a drain, so only they are needed.
         if !are_enough(&sources) && parts.silent.is_empty() && sites.values().all(|site| site.is_up)
         {
             let left: Vec<_> =
@@ -148,7 +148,7 @@ impl<'a> Block<'a> {
         self.sources.iter().copied().filter(|part| !part.is_copy()).collect()
     }
 
-    /// It counts as having as many copies as peers must fail to lose it.
+    /// The block's redundancy, as copies: the number of peers that must fail to lose it.
     fn copies(&self) -> Copies {
         let whole = self.sources.iter().filter(|part| part.is_copy()).count();
         let of_codes = readable_codes(&self.sources).map(|code| code.parity() + 1);
@@ -196,8 +196,8 @@ impl<'a> Block<'a> {
         }
     }
 
-    /// Gives a piece that no peer has the place of another, if its own place is full or has a piece already. A new ring deals
-    /// the places anew, and the block must not stay degraded until all peers can swap.
+    /// Places a missing piece on the peer of another piece, if its own peer is full or has a piece already. A new ring
+    /// reassigns the places, and the block must not stay degraded until all peers can swap.
     fn add_stand_ins(&self, make: &mut Vec<Part>, urgency: Urgency) {
         let is_vacant = |peer| self.sources.iter().all(|it| it.peer != peer);
         let (missing, movable): (Vec<Part>, Vec<Part>) =
@@ -215,7 +215,7 @@ impl<'a> Block<'a> {
 
     /// Whether a lacking part can be made, and its peer would take it.
     fn can_store(&self, part: &Part, urgency: Urgency) -> bool {
-        // Such conflicts are not resolved here.
+        // A part with another seal in the same place is a conflict, which is not resolved here.
         let differs = |other: &Part| {
             other.seal.is_some_and(|seal| seal != self.seal)
                 && (other.name, other.peer) == (part.name, part.peer)
@@ -241,8 +241,8 @@ impl<'a> Block<'a> {
         self.parts.found.iter().copied().filter(is_surplus).collect()
     }
 
-    /// Holders of pieces come first, as that of a copy may not know yet that the block is cold. A misplaced piece is sent
-    /// by its holder. Apart from that, the peers share the blocks.
+    /// Chooses the steward. Holders of pieces are preferred, as the holder of a copy may not know yet that the block is
+    /// cold. A misplaced piece is sent by its holder. Otherwise the blocks are spread over the holders.
     fn steward(&self) -> Option<Part> {
         let rank = |part: &Part| (part.is_copy(), self.needed.contains(part));
         let best = self.sources.iter().map(rank).min()?;
@@ -265,7 +265,7 @@ fn has(parts: &[Part], name: BlockRef) -> bool {
     parts.iter().any(|part| part.name == name)
 }
 
-/// The fewest domains without which a block cannot be read, but at most `limit`.
+/// The fewest failure domains whose loss makes a block unreadable, but at most `limit`.
 fn margin<D: Eq>(parts: &[Part], domain: &impl Fn(PeerId) -> D, limit: usize) -> usize {
     if !are_enough(parts) {
         return 0;
