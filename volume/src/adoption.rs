@@ -12,7 +12,7 @@ use crate::extent::{Location, StoredRun};
 use crate::forwarding::Moves;
 use crate::map::Map;
 
-/// Parts of the table that one step scans, and sources that one retires.
+/// How many parts of the table one step scans, and how many sources it retires.
 const PARTS: u32 = 8;
 const RETIRED: usize = 2048;
 
@@ -36,9 +36,9 @@ pub(crate) struct Adoption {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
     Nothing,
-    /// What the map has requested.
+    /// The objects that the map has requested must be loaded.
     Loads,
-    /// The runs from this page on.
+    /// The runs of the forwarding's map from this page on must be read.
     Runs(u64),
 }
 
@@ -85,7 +85,7 @@ impl Adoption {
             self.part += PARTS;
             return Some(Need::Nothing);
         }
-        // Parts that are added from now on have nothing to find.
+        // Parts that are added from now on need no scan.
         self.part = u32::MAX;
         let mut changed = 0;
         for (run, seal) in std::mem::take(&mut self.runs) {
@@ -108,7 +108,7 @@ impl Adoption {
         (!self.sources.is_empty()).then_some(Need::Nothing)
     }
 
-    /// Returns whether the map had any of these pages in a source.
+    /// Points the map at the new location of a run. Returns whether it had any of these pages in a source.
     fn adopt(&mut self, moved: StoredRun, seal: Seal, map: &mut Map, cache: &PageCache) -> bool {
         let mut stale = Vec::new();
         map.lookup(moved.page, moved.count, |run| {

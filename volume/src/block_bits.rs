@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use torus_blockstore::field::{decode, encode};
 use torus_blockstore::{BlockIndex, BlockRef};
 
-/// Groups of 64 blocks by the first name of each. No group is empty.
+/// A bitmap for each group of 64 blocks, keyed by the group's first block. No bitmap is zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlockBits(BTreeMap<BlockRef, u64>);
 
@@ -21,7 +21,7 @@ impl BlockBits {
         std::mem::replace(bits, *bits | bit) & bit == 0
     }
 
-    /// Returns whether it had the block.
+    /// Returns whether the set contained the block.
     pub(crate) fn remove(&mut self, block: BlockRef) -> bool {
         let (first, bit) = split(block);
         let Some(bits) = self.0.get_mut(&first).filter(|bits| **bits & bit != 0) else {
@@ -47,7 +47,7 @@ impl BlockBits {
         self.0.values().map(|bits| u64::from(bits.count_ones())).sum()
     }
 
-    /// In order.
+    /// The blocks in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = BlockRef> + '_ {
         self.groups().flat_map(|(first, bits)| {
             let set = (0..64).filter(move |bit| bits >> bit & 1 == 1);
@@ -65,7 +65,7 @@ impl BlockBits {
         Some(set)
     }
 
-    /// A hash that all versions compute alike. It is 0 only for the empty set.
+    /// A hash that is stable across versions. It is 0 only for the empty set.
     pub fn digest(&self) -> u64 {
         self.len() << 32 | u64::from(crc32fast::hash(&self.to_bytes()))
     }

@@ -26,13 +26,13 @@ use crate::position::Position;
 use crate::record::PAGE;
 
 const PAGE_BYTES: usize = PAGE as usize;
-/// Data that is transferred in pieces of this many bytes is not kept.
+/// Transfers of at least this many bytes are not cached.
 const LARGE: usize = 64 << 10;
 /// Pages that are given to the kernel at once.
 const PART: usize = 512;
 /// Pages that are taken from the kernel at once.
 const POPULATED: usize = 64;
-/// From this many writes on, to copy them takes longer than to wake the helper.
+/// From this many writes on, copying them takes longer than waking the helper thread.
 const BATCH: usize = 8;
 const MAX_BATCHES: usize = 8;
 
@@ -40,13 +40,13 @@ const MAX_BATCHES: usize = 8;
 #[derive(Clone, Default)]
 pub struct PageCache {
     ring: Option<Arc<Mutex<Ring>>>,
-    /// With a permit for each batch that may wait for it.
+    /// The helper's runtime, and a semaphore that limits the batches waiting for it.
     helper: Option<(Handle, Arc<Semaphore>)>,
 }
 
 struct Ring {
     memory: MmapMut,
-    /// What each page of the memory has; shorter than the memory until it was full once.
+    /// One entry for each page of the memory; shorter until the ring has been filled once.
     entries: Vec<Entry>,
     /// Finds the newest entry with a key.
     index: HashTable<u32>,
@@ -73,7 +73,7 @@ impl Entry {
 }
 
 impl PageCache {
-    /// A cache of up to `bytes`, and two percent more to find them.
+    /// A cache of up to `bytes`. Its index takes another two percent.
     pub fn new(bytes: usize) -> io::Result<Self> {
         let length = bytes - bytes % PAGE_BYTES;
         let memory = MmapOptions::new().len(length).no_reserve_swap().map_anon()?;
@@ -94,14 +94,14 @@ impl PageCache {
         Self { helper: helper.map(|it| (it, Arc::new(Semaphore::new(MAX_BATCHES)))), ..self }
     }
 
-    /// While memory is short, the kernel may take back what the cache has and what it gets. Not at other times, because
-    /// it would take this memory before everything else, even the pages of files that nobody uses.
+    /// While memory is short, the kernel may reclaim present and future pages of the cache. This is not allowed at
+    /// other times, because it would reclaim them before anything else, even the pages of unused files.
     pub fn set_memory_short(&self, is_short: bool) {
         let Some(ring) = &self.ring else { return };
         let was_short = std::mem::replace(&mut ring.lock().is_memory_short, is_short);
         if is_short && !was_short {
             let end = ring.lock().entries.len();
-            // Others use the cache in between, because this takes some time for a large one.
+            // The lock is released after each part, because this takes some time for a large cache.
             (0..end).step_by(PART).for_each(|first| ring.lock().give_back(first));
         }
     }
@@ -126,7 +126,8 @@ impl PageCache {
         }
     }
 
-    /// [Keeps](Self::put) what was written, now or soon. A version that comes too late only causes a miss.
+    /// [Caches](Self::put) written pages, possibly on the helper thread. A version that arrives too late only causes a
+    /// miss.
     pub(crate) fn put_all(&self, mut written: Vec<(StoredRun, Bytes)>) {
         written.retain(|(_, content)| content.len() < LARGE);
         let helper = self.helper.as_ref().filter(|_| written.len() >= BATCH);
@@ -154,7 +155,7 @@ impl PageCache {
             let start = pages.len();
             pages.reserve((run.count * PAGE) as usize - start);
             pages.extend_from_slice(&ring.memory[at * PAGE_BYTES..][..PAGE_BYTES]);
-            // Of the copy: the kernel may take the page back at any time.
+            // Checks the copy, not the ring: the kernel may reclaim the page at any time.
             let is_there = crc32fast::hash(&pages[start..]) == ring.entries[at].crc;
             if !is_there && !is_planted(InjectedBug::CachedPage) {
                 return None;
@@ -163,7 +164,7 @@ impl PageCache {
         Some(pages.freeze())
     }
 
-    /// A page is stored at another place now, with the same content.
+    /// Notes that a page has moved to another location with the same content.
     pub(crate) fn moved(&self, from: StoredRun, to: StoredRun) {
         let Some(ring) = &self.ring else { return };
         let mut ring = ring.lock();
@@ -174,7 +175,7 @@ impl PageCache {
         }
     }
 
-    /// Takes all memory back, as the kernel does when it is short.
+    /// Discards all memory, as the kernel does under memory pressure.
     #[cfg(any(test, feature = "sim"))]
     pub fn lose_memory(&self) -> io::Result<()> {
         let Some(ring) = &self.ring else { return Ok(()) };
@@ -250,7 +251,7 @@ impl Ring {
         // SAFETY: nothing refers to the memory, and any content is valid.
         let given =
             unsafe { self.memory.unchecked_advise_range(UncheckedAdvice::Free, start, length) };
-        // Fails for locked memory. That is never taken back, as its user wants.
+        // Fails for locked memory, which is meant never to be reclaimed.
         tracing::trace!(?given, "the kernel may take back a part of the cache");
     }
 }
@@ -260,7 +261,7 @@ fn populate(memory: &MmapMut, first: usize) {
     let start = first * PAGE_BYTES;
     let length = (POPULATED * PAGE_BYTES).min(memory.len() - start);
     let populated = memory.advise_range(Advice::PopulateWrite, start, length);
-    // Linux before 5.14 does not know it. Then there are page faults.
+    // Linux before 5.14 does not support this advice. Then the pages are faulted in one by one.
     tracing::trace!(?populated, "took memory for the cache");
 }
 

@@ -48,13 +48,13 @@ pub(crate) struct Inode {
 /// Totals of all bytes ever written to a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Written {
-    /// By clients.
+    /// Bytes that clients have written.
     pub(crate) client: u64,
-    /// In records, including those of garbage collection.
+    /// Bytes of records, including those of garbage collection.
     pub(crate) log: u64,
     /// Part of `log`: pages copied by garbage collection.
     pub(crate) copied: u64,
-    /// In INodes.
+    /// Bytes of INodes.
     pub(crate) inodes: u64,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct Objects {
     pub(crate) leaves: Vec<u64>,
     pub(crate) branches: Vec<u64>,
     pub(crate) parts: Vec<u32>,
-    /// Stands for the patches of these branches.
+    /// The branches whose patches are included.
     pub(crate) patched: Vec<u64>,
 }
 
@@ -121,7 +121,7 @@ pub(crate) struct Prepared {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Dead {
     pub(crate) blocks: Vec<BlockRef>,
-    /// Each with the length of its stream in bytes.
+    /// The dead INodes, each with the length of its stream in bytes.
     pub(crate) inodes: Vec<(INodeRef, u64)>,
 }
 
@@ -198,8 +198,8 @@ impl Index {
         self.inodes.values().map(|inode| inode.live).sum()
     }
 
-    /// About how many bytes it takes to store a branch again, and how many for `changed` of its leaves. Those of a branch
-    /// that is not loaded count as large.
+    /// Estimates the bytes needed to rewrite a branch, and to rewrite `changed` of its leaves. The leaves of an
+    /// unloaded branch are assumed to have the maximum size.
     pub(crate) fn rewrite_bytes(&self, branch: u64, changed: u64) -> (u64, u64) {
         let (count, leaf_bytes) = match self.branches.get(&branch) {
             None => (0, 0),
@@ -378,7 +378,7 @@ impl Index {
         let (mut chosen, mut rewritten) = (BTreeSet::new(), 0);
         for (name, inode) in by_use {
             let is_wanted = excess > 0 || (merges && is_short(inode));
-            // A large one takes several checkpoints.
+            // Rewriting a large INode takes several checkpoints.
             if rewritten >= MAX_REWRITE {
                 break;
             }
@@ -396,7 +396,7 @@ impl Index {
         self.inodes.keys().copied().filter(|inode| inode.volume != own).collect()
     }
 
-    /// Whether these INodes have leaves. Only the branches say which.
+    /// Whether these INodes contain leaves. Finding out which ones requires loading the branches.
     pub(crate) fn has_leaves_in(&self, inodes: &BTreeSet<INodeRef>) -> bool {
         let branches = self.branches.values().filter_map(Branch::place);
         let patches = self.patches.values().flatten().map(|patch| patch.place);

@@ -43,7 +43,7 @@ pub struct Services {
     pub meta: Arc<dyn MetadataService>,
     /// Volumes that share this value can be part of one group snapshot.
     pub groups: Groups,
-    /// The pool must have the same one.
+    /// The pool must use the same view.
     pub view: View,
 }
 
@@ -55,12 +55,12 @@ pub(crate) struct Cluster {
     pub(crate) identity: Identity,
     /// Blocks per window.
     pub(crate) window_blocks: u64,
-    /// For the pages of an encrypted volume.
+    /// The key, if the volume is encrypted.
     pub(crate) cipher: Option<VolumeKey>,
     pub(crate) cache: PageCache,
     pub(crate) headers: HeaderCache,
     pub(crate) forwardings: Forwardings,
-    /// How often it asks again for a part of a map that no peer has.
+    /// How often a read is retried for a part of a map that no peer has.
     pub(crate) map_misses: u32,
     /// Memory for a map, in bytes.
     pub(crate) map_bytes: usize,
@@ -114,7 +114,7 @@ impl Cluster {
         self.replicas().div_ceil(2)
     }
 
-    /// Stores an INode on full sets of peers, then moves the head to it. `sealed`: the end of its log.
+    /// Stores an INode on full sets of peers, then moves the head to it. `sealed` is the last sealed block of its log.
     pub(crate) async fn store(
         &self,
         inode: INodeRef,
@@ -130,7 +130,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the witness of its first block.
+    /// Stores an INode, and returns the witness of its first block.
     pub(crate) async fn store_inode(
         &self,
         inode: INodeRef,
@@ -213,7 +213,7 @@ impl Cluster {
         }
     }
 
-    /// No census can find that loss once the recovery has committed its head.
+    /// Records that the log ends early. A census cannot detect this loss once the recovery has committed its head.
     pub(crate) async fn report_cut_log(&self) -> Result<(), Error> {
         if self.until_answered(|| self.view.service().level()).await? < FeatureLevel::STATES {
             return Ok(());
@@ -249,7 +249,7 @@ impl Cluster {
         self.until_answered(|| self.view.follow(self.identity.volume)).await
     }
 
-    /// Places a window, or this complete `block`.
+    /// The placement of a complete `block`, or of a new window if there is none. It excludes the peers in `avoid`.
     async fn place(&self, block: Option<BlockRef>, avoid: &BTreeSet<PeerId>) -> Placement {
         let current = || match block {
             Some(block) => self.pool.placement_of(block),
@@ -282,7 +282,7 @@ impl Cluster {
         Placement { ring: self.pool.ring(), excluded, layout: copies.map(Layout::anywhere) }
     }
 
-    /// The peers of each of `blocks`, and their protection; `None` if that is too little now.
+    /// The peers of each of `blocks`, and their protection; `None` if the protection is insufficient now.
     async fn enough_peers_of(
         &self,
         blocks: &[BlockRef],

@@ -49,10 +49,10 @@ pub struct Compactor {
     map: SharedMap,
     reader: Cluster,
     sources: BlockBits,
-    /// The first page that was not looked at.
+    /// The first page that was not scanned yet.
     page: u64,
     packer: Packer,
-    /// The most targets. Compressed pages may take more space as copies than they did beside their neighbours.
+    /// The most target blocks. Compressed pages may take more space in their copies than in their original frames.
     targets_max: u64,
     wall_clock: fn() -> u64,
 }
@@ -110,11 +110,12 @@ impl Compactor {
         };
         let is_cramped = volume.cooling.cold.is_some() && limits.room() > space.for_log;
         if is_cramped || cluster.immovable_before().is_some() {
-            // The copies are young. They must leave the room that it takes to make them cold again.
+            // The copies start as young data, and must leave enough space to become cold again.
             return Err(Error::NoSpace);
         }
         if limits.is_nearly_full() {
-            // No writer can fence the epoch of repairs, but that may not use the reserve.
+            // Writers cannot fence the repair epoch, but it may not use the reserve. So the volume's epoch is used
+            // here.
             cluster.identity.epoch = volume.epoch;
         }
         let (owner, map, sources) = match surveys.next(&cluster, volume, limits).await? {
@@ -232,7 +233,7 @@ impl Compactor {
         Ok(())
     }
 
-    /// Stores the rest, the map and the manifest.
+    /// Stores the remaining pages, the map and the manifest.
     async fn finish(&mut self) -> Result<Forwarding, Error> {
         self.packer.store_pending(true).await?;
         self.store_map().await?;
@@ -247,7 +248,7 @@ impl Compactor {
         Ok(manifest.forwarding)
     }
 
-    /// The next pages in sources.
+    /// Reads the next pages that are in source blocks.
     async fn read_more(&self) -> Result<Option<Read>, Error> {
         let Some((runs, next)) = self.map.next_runs(self.page).await? else { return Ok(None) };
         let runs: Vec<_> = runs
@@ -264,7 +265,8 @@ impl Compactor {
         Ok(Some(Read { pages: pages.into_iter().flatten().collect(), has_compressed, next }))
     }
 
-    /// The owner was deleted. The next one has all that is still needed, unless the volume went back to the deleted one.
+    /// Switches to the next owner after the present one was deleted. It has all pages that are still needed, unless the
+    /// volume was restored to the deleted snapshot.
     async fn pass_on(&mut self) -> Result<(), Error> {
         let volume = self.followed.newest.borrow().1.clone();
         let next = survey::owners(&volume).into_iter().find(|it| it.moment.id >= self.keeper);

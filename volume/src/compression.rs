@@ -10,8 +10,8 @@ use crate::record::{FRAME_PAGES, Frame};
 
 /// Frames that a task makes before it lets others run. That takes about half a millisecond.
 pub(crate) const FRAMES_PER_STEP: usize = 4;
-/// After each so many failures in a row, one more attempt is skipped, up to a limit. So a short stretch of random data costs
-/// the data after it little.
+/// For every `FAILURES_PER_SKIP` consecutive failures, one more attempt is skipped, up to `SKIPS_MAX`. So a short
+/// stretch of random data has little effect on the data after it.
 const FAILURES_PER_SKIP: u32 = 4;
 const SKIPS_MAX: u32 = 15;
 
@@ -34,7 +34,7 @@ pub(crate) async fn frames_of<K>(
     frames
 }
 
-/// Compresses the writes of one volume, on any thread. A race only moves an attempt to other pages.
+/// Compresses the writes of one volume, on any thread. Races are harmless: they only change which pages are tried.
 #[derive(Debug, Default)]
 pub(crate) struct Compressor {
     is_on: AtomicBool,

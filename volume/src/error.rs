@@ -51,7 +51,7 @@ pub enum Error {
     /// Blocks of the kept log were lost.
     #[error("a part of the history around this time was lost; choose another time")]
     HistoryGap,
-    /// It has expired, was turned off, or has given way for want of space.
+    /// The history has expired, was turned off, or was shortened for lack of space.
     #[error("the history no longer covers this time")]
     HistoryGone,
     /// Snapshots cannot be written.

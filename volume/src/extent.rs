@@ -56,7 +56,7 @@ impl Extent {
 /// A run of pages that a change unmapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Displaced {
-    /// That of one of them.
+    /// The former location of one of the pages.
     pub(crate) location: Location,
     pub(crate) pages: u32,
 }
@@ -76,14 +76,14 @@ impl Run {
     }
 }
 
-/// Pages that are stored consecutively in one record, as everything outside of the map names them.
+/// Pages that are stored consecutively in one record. Code outside of the map uses this form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredRun {
     /// The first page, in the volume.
     pub page: u64,
     pub count: u32,
     pub block: BlockRef,
-    /// That of the first page.
+    /// The position of the first page.
     pub(crate) position: Position,
 }
 

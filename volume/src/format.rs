@@ -10,11 +10,11 @@ use crate::map::{Budget, Map};
 use crate::table::Totals;
 use crate::{Error, Options};
 
-/// Nothing shows that an older client has handed a shared volume over and will return. After this time, its virtual
-/// machine has migrated.
+/// How long a shared volume keeps the old format after it was opened. An older client may have handed it over and may
+/// return, which cannot be detected. After this time, its virtual machine has migrated.
 const SHARED_DELAY: Duration = Duration::from_secs(3600);
 
-/// What the metadata says.
+/// The state of the volume according to the metadata.
 #[derive(Clone, Copy)]
 pub(crate) struct Present {
     format: VolumeFormat,
@@ -23,7 +23,7 @@ pub(crate) struct Present {
     may_have_old_writer: bool,
 }
 
-/// What only the writer knows.
+/// The state that only the writer knows.
 #[derive(Clone, Copy)]
 pub(crate) struct Writing {
     /// Whether nobody has had the volume open before.
@@ -57,7 +57,7 @@ pub(crate) fn wanted_format(
     let wanted = if has_compressed {
         Some(VolumeFormat::New)
     } else if options.keeps_writer {
-        // So that a flattening compresses its copies.
+        // Maintenance raises the format only so that a flattening can compress its copies.
         (present.is_compressed && !present.may_have_old_writer).then_some(VolumeFormat::New)
     } else if present.format == VolumeFormat::Old && may_have_company {
         None
@@ -85,7 +85,7 @@ impl Options {
 }
 
 impl Cluster {
-    /// Does nothing in a cluster of a lower level, or if older clients are in the way.
+    /// Raises the volume's format. Does nothing if the cluster's level is too low, or older clients prevent it.
     pub(crate) async fn raise_format(self, format: VolumeFormat) -> Result<(), Error> {
         if self.view.service().level().await.is_ok_and(|level| level >= FeatureLevel::COMPACTION) {
             let (volume, epoch) = (self.identity.volume, self.identity.epoch);

@@ -31,11 +31,11 @@ pub(crate) struct Moves {
 /// Which forwardings apply to one map of a volume.
 #[derive(Clone, Default)]
 pub(crate) struct Forwardings {
-    /// It needs none of its own volume up to this one.
+    /// The map needs no forwarding of its own volume up to this ID.
     adopted: Option<INodeIndex>,
-    /// If it is a snapshot. Should that be deleted, later forwardings have other versions of its pages.
+    /// Set if the map is a snapshot's. If that is deleted, later forwardings have other versions of its pages.
     snapshot: Option<SnapshotId>,
-    /// Those that it needs, also when the metadata has dropped them since.
+    /// The forwardings that the map needs, including those that the metadata has dropped since.
     held: Arc<[Forwarding]>,
     pub(crate) loaded: Arc<Mutex<BTreeMap<(VolumeId, INodeIndex), Moves>>>,
 }
@@ -58,7 +58,7 @@ impl Forwardings {
         self.adopted
     }
 
-    /// Takes the volume's newest metadata.
+    /// Updates the held forwardings from the volume's newest metadata.
     pub(crate) fn follow(&mut self, volume: &Volume) {
         self.held = self.listed(volume).into();
     }
@@ -70,7 +70,7 @@ impl Forwardings {
         self.loaded.lock().remove(&(volume, id));
     }
 
-    /// Those in the volume's metadata that apply to the map.
+    /// The forwardings in the volume's metadata that apply to the map.
     fn listed(&self, volume: &Volume) -> Vec<Forwarding> {
         let applies = |it: &Forwarding| {
             Some(it.id) > self.adopted && self.snapshot.is_none_or(|id| it.keeper <= id)
@@ -78,7 +78,7 @@ impl Forwardings {
         volume.compaction.forwardings.iter().copied().filter(applies).collect()
     }
 
-    /// Those of `volume` that the map of `own` needs, oldest first. That is itself or an ancestor.
+    /// The forwardings of `volume` that the map of `own` needs, oldest first. `volume` is `own` or an ancestor of it.
     pub(crate) fn needed(&self, known: &Known, own: VolumeId, volume: VolumeId) -> Vec<Forwarding> {
         if volume == own {
             let mut all = known.volume(own, |it| self.listed(it)).unwrap_or_default();
@@ -105,7 +105,7 @@ impl Forwardings {
 }
 
 impl Moves {
-    /// Replaces the runs in sources. One whose pages are gone stays, so reading it fails.
+    /// Replaces runs in source blocks with their new locations. A run whose pages are gone stays, so reading it fails.
     pub(crate) async fn apply(&self, runs: Vec<StoredRun>) -> Result<Vec<StoredRun>, LoadError> {
         let is_moved = |run: &StoredRun| self.sources.contains(run.block);
         let replaced = self.map.with(|map| {

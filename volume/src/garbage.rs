@@ -20,10 +20,11 @@ use crate::moment::Moment;
 use crate::record::PAGE;
 use crate::table::{BlockTable, Entry};
 
-/// A survey finds this many victims, or one for each so many blocks. So it costs the same per victim at any size.
+/// A survey finds `MIN_VICTIMS` victims, or one per `BLOCKS_PER_VICTIM` blocks if that is more. So its cost per victim
+/// is the same at any size.
 const MIN_VICTIMS: usize = 64;
 const BLOCKS_PER_VICTIM: usize = 1024;
-/// It takes about 0.2 ms.
+/// Parts of the table that one step scans, which takes about 0.2 ms.
 const PARTS_PER_STEP: u32 = 8;
 /// Live bytes per allowed byte of garbage while peers have room (25 % garbage), and on full peers
 /// (10 %).
@@ -75,7 +76,7 @@ pub(crate) struct Survey {
     end: (INodeIndex, BlockIndex),
     limit: GarbageLimit,
     next_part: u32,
-    /// Bytes that the sealed blocks take which no snapshot needs, and the part of them that is mapped.
+    /// The size of the sealed blocks that no snapshot needs, and their live bytes.
     stored: u64,
     live: u64,
     /// Score, number and gain of the best blocks so far.
@@ -104,12 +105,12 @@ impl Survey {
         }
     }
 
-    /// Leaves out the blocks before a mark. Their copies would take space on another class than they free.
+    /// Skips the blocks before a mark. Copying them would free space on one class and use it on another.
     pub(crate) fn without_cold(self, cold: Option<Mark>) -> Self {
         Self { cold, ..self }
     }
 
-    /// Returns whether it has seen the whole table.
+    /// Scans the next parts. Returns whether the whole table has been scanned.
     pub(crate) fn step(&mut self, table: &BlockTable) -> bool {
         let most = MIN_VICTIMS.max(table.count() as usize / BLOCKS_PER_VICTIM);
         for (number, entry) in (self.next_part..self.next_part + PARTS_PER_STEP)
@@ -154,7 +155,7 @@ impl Survey {
     }
 }
 
-/// How many blocks the log has grown since. Blocks of older generations count as old.
+/// The age of a block: how many blocks the log has grown since it was written. Older generations count as old.
 fn age(entry: &Entry, end: (INodeIndex, BlockIndex)) -> u64 {
     match entry.block.inode == end.0 {
         true => end.1.0.saturating_sub(entry.block.index.0).max(1),

@@ -1,5 +1,5 @@
-//! The headers of the records that scattered reads have met of late. A scan of an aged volume takes one page of a record at a time,
-//! and would fetch its header for each.
+//! Caches the record headers that scattered reads have fetched recently. A scan of an aged volume reads one page of a
+//! record at a time, and would otherwise fetch the header for each page.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::record::Header;
 /// The memory of an entry apart from its lists, in bytes.
 const ENTRY_COST: usize = size_of::<Header>() + 128;
 
-/// Clones share it.
+/// An LRU cache of record headers. Clones share it.
 #[derive(Clone)]
 pub(crate) struct HeaderCache(Arc<Mutex<Inner>>);
 
@@ -36,7 +36,7 @@ impl HeaderCache {
         self.0.lock().headers.get(&record).cloned()
     }
 
-    /// Keeps a header, unless the pages cannot be read without it, or there is only one.
+    /// Caches a header, unless its record is compressed (reads fetch it whole anyway) or has only one page.
     pub(crate) fn put(&self, header: Header) {
         if header.frame.is_some() || header.page_crcs.len() < 2 {
             return;

@@ -27,7 +27,7 @@ use crate::record::PAGE;
 /// when the volume is closed, so that the next process can tell whether another client has opened it.
 const SMALLEST_RING: u64 = 8 << 10;
 
-/// The writer of a journal whose shared volume was closed. Others may have had their turns since.
+/// The writer ID in the journal of a shared volume that was closed. Other clients may have opened the volume since.
 const HANDED_OVER: WriterId = WriterId(0);
 
 /// A directory in memory for the journals of volumes.
@@ -57,13 +57,13 @@ impl fmt::Debug for JournalDirectory {
     }
 }
 
-/// Who uses a volume, also when the process that serves it is restarted: a device of the kernel, or the clients of
-/// one server. What it has cached of the volume is valid as long as nobody else has opened the volume.
+/// Identifies the user of a volume across restarts of the serving process: a kernel device, or the clients of one
+/// server. The user's cache of the volume is valid as long as nobody else has opened the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HolderId(pub u64);
 
 impl HolderId {
-    /// A new one.
+    /// A new random ID.
     pub fn random() -> Self {
         Self(uuid::Uuid::new_v4().as_u64_pair().0)
     }
@@ -78,7 +78,7 @@ pub(crate) struct Journal {
     ring: Ring,
     /// Whether somebody has deleted the file, and it could not be replaced yet.
     is_lost: bool,
-    /// Whether that was checked since the last call of [`release`](Self::release).
+    /// Whether the file's existence was checked since the last call of [`release`](Self::release).
     is_checked: bool,
     /// Whether an entry was added since the last tick. A busy ring is empty after each flush.
     is_busy: bool,
@@ -86,7 +86,7 @@ pub(crate) struct Journal {
     smallest: u64,
     /// The buffered operations in the ring, oldest first: their numbers and the ends of their entries.
     entries: VecDeque<(u64, u64)>,
-    /// How the log grew, oldest first: its last record, and how many operations it had.
+    /// For each append to the log, oldest first: its last record, and how many operations the log had then.
     appended: VecDeque<(u64, u64)>,
     /// Whether a recovery would find what this writer has sent to the peers.
     is_log_committed: bool,
@@ -159,7 +159,7 @@ impl Journal {
         self.ring.owner.holder
     }
 
-    /// Another one uses the volume from now on.
+    /// Records a new holder of the volume.
     pub(crate) fn set_holder(&mut self, holder: HolderId) {
         self.ring.set_holder(holder);
     }
@@ -192,7 +192,7 @@ impl Journal {
         self.ring.owner.has_lost
     }
 
-    /// Returns `true` once after a loss.
+    /// Returns whether a loss was noted, and clears the note.
     pub(crate) fn take_loss(&mut self) -> bool {
         let has_lost = self.has_loss();
         self.ring.set_has_lost(false);
@@ -202,14 +202,14 @@ impl Journal {
     /// Forgets the writes of the former process, and gets another ID and holder. Returns whether there were any.
     pub(crate) fn restart(&mut self, new: WriterId, holder: HolderId) -> bool {
         let Range { start, end } = self.ring.range;
-        // First: no other combination of the two may be left behind.
+        // The holder is stored first: a crash must not leave the new writer ID with the old holder.
         self.ring.set_holder(holder);
         self.ring.owner.writer = new;
         self.ring.release(end);
         start < end
     }
 
-    /// Writes were lost that these build on. So nobody replays them, and their clients cannot continue.
+    /// Discards the entries, because earlier writes that they depend on were lost. Their clients cannot continue.
     pub(crate) fn give_up(&mut self, new: WriterId) {
         self.ring.set_has_lost(true);
         self.restart(new, self.holder());
@@ -252,7 +252,7 @@ impl Journal {
         self.is_log_committed = true;
     }
 
-    /// Forgets what the peers have on their disks: all records up to number `durable`.
+    /// Releases the entries that are durable on the peers: those in the records up to number `durable`.
     pub(crate) fn release(&mut self, durable: u64) {
         self.is_checked = false;
         if !self.is_log_committed {
@@ -309,7 +309,7 @@ impl Journal {
 
     fn replace(&mut self, was_lost: bool) {
         let path = self.path.display().to_string();
-        // The lock belongs to the deleted directory, or else would keep us out too.
+        // Drops the old lock: it belongs to the deleted directory, or else would block the new lock.
         self.lock = None;
         let replaced = self.directory.lock(&self.path).and_then(|lock| match lock {
             DirLock::Held(lock) => {

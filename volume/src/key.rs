@@ -26,7 +26,7 @@ use crate::record::{ExtentKind, Header, PAGE, Place, StoredPage, Tag, origin_in}
 
 const KEY_BYTES: usize = 32;
 
-/// What it costs to try a secret.
+/// The Argon2id parameters, which determine the cost of trying a secret.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyCost {
     pub memory_kib: u32,
@@ -34,7 +34,7 @@ pub struct KeyCost {
 }
 
 impl Default for KeyCost {
-    /// As OWASP recommends it for passwords.
+    /// The parameters that OWASP recommends for passwords.
     fn default() -> Self {
         Self { memory_kib: 19 << 10, passes: 2 }
     }
@@ -118,7 +118,7 @@ fn protecting(
     Ok(LessSafeKey::new(UnboundKey::new(&AES_256_GCM_SIV, &key)?))
 }
 
-/// For a key that encrypts one message.
+/// A fixed nonce, which is safe for a key that encrypts only one message.
 fn no_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
@@ -165,8 +165,8 @@ impl VolumeKey {
         tags
     }
 
-    /// Decrypts pages of a record: number `index` in the record and the following ones, which are the
-    /// volume's pages from `page` on. `None` if they are something else.
+    /// Decrypts pages of a record: number `index` in the record and the following ones, which are the volume's pages
+    /// from `page` on. `None` if authentication fails.
     pub(crate) fn decrypt(
         &self,
         header: &Header,
@@ -179,7 +179,7 @@ impl VolumeKey {
         Some(decrypted.freeze())
     }
 
-    /// Decrypts a page that has left its record. `None` if it is something else.
+    /// Decrypts a page outside of its record, using its envelope. `None` if authentication fails.
     pub fn decrypt_page(&self, page: &StoredPage) -> Option<Bytes> {
         let (block, sequence, index, tag) = origin_in(page.envelope.as_ref()?)?;
         let (nonce, context) = context(block, sequence, index, page.number);
@@ -192,7 +192,7 @@ impl VolumeKey {
     pub(crate) fn decrypt_block(&self, headers: &[Header], block: &Bytes) -> Option<Bytes> {
         let mut decrypted = BytesMut::from(&block[..]);
         for header in headers {
-            // No writer with a key makes one.
+            // Writers of encrypted volumes never make compressed records.
             if header.frame.is_some() {
                 return None;
             }

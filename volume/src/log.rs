@@ -122,9 +122,9 @@ pub(crate) struct Log {
     unacknowledged: usize,
     /// Bytes of all records since the log was opened.
     written: u64,
-    /// Of the last block that has left `open`.
+    /// The witness of the last block that was removed from `open`.
     last_sealed: Option<Witness>,
-    /// Only if it gets clock records.
+    /// Set only if the log gets clock records.
     pub(crate) time: Option<Timekeeper>,
 }
 
@@ -169,7 +169,7 @@ impl Log {
         self.blocks_left.front().map(|(index, _)| *index)
     }
 
-    /// The peers of that block.
+    /// The peers of the next block to be opened.
     pub(crate) fn next_peers(&self) -> &[PeerId] {
         self.blocks_left.front().map_or(&[], |(_, peers)| peers)
     }
@@ -179,7 +179,7 @@ impl Log {
         self.open.len()
     }
 
-    /// How many blocks their pages would need without compression.
+    /// How many blocks the pages of the unsealed blocks would need without compression.
     pub(crate) fn open_plain_blocks(&self) -> usize {
         let saved: usize = self.open.iter().map(|block| block.saved as usize).sum();
         self.open.len() + saved / self.identity.block_size as usize
@@ -205,7 +205,7 @@ impl Log {
         self.last
     }
 
-    /// The last block that is sealed, like all before it.
+    /// The last block of the sealed prefix of the log.
     pub(crate) fn last_sealed(&self) -> Option<Witness> {
         self.last_sealed.clone()
     }
@@ -278,7 +278,7 @@ impl Log {
                 if let Some(time) = self.time.as_mut().filter(|_| overlay.is_stamped()) {
                     time.count(&batch.extents);
                 }
-                // The frames of a large write are small, but no more worth caching than the rest of it.
+                // The frames of a large write are small, but are not cached, like the rest of that write.
                 let is_large = batch.frame.is_some() && !batch.crcs.is_empty();
                 let contents = if is_large { Vec::new() } else { batch.data.clone() };
                 let record = encode(&place, &mut batch, cipher, block_size);
@@ -371,7 +371,7 @@ impl Log {
         Room { block_size: self.identity.block_size, used: 0, is_encrypted: self.cipher.is_some() }
     }
 
-    /// Has everything that was written so far made durable. `ops` are those of the last append.
+    /// Requests a sync of everything written so far. `ops` are the operations of the last append.
     pub(crate) fn request_sync(&mut self, ops: &mut Vec<PoolOp>) {
         let epoch = self.identity.epoch;
         let is_new = |block: &&mut OpenBlock| block.sync_requested < block.length;

@@ -21,7 +21,7 @@ const TRIALS_MAX: usize = 1 << 16;
 #[derive(Debug, Default)]
 pub struct Losses {
     pub parts: Vec<LostPart>,
-    /// Those of the blocks in which a map has a page, whether that can be read or not.
+    /// The lost blocks in which a map has a page, whether that page is readable or not.
     pub used: BlockBits,
 }
 
@@ -74,7 +74,7 @@ impl Losses {
 }
 
 impl Search<'_> {
-    /// A snapshot whose map is lost proves nothing.
+    /// Opens the maps of the volume's backup snapshots. Those whose map is lost are skipped.
     async fn open_backups(&mut self, volume: &Volume) {
         for it in &volume.snapshots {
             if it.name.starts_with(Snapshot::OF_BACKUP)

@@ -48,7 +48,7 @@ impl Change {
     }
 }
 
-/// What was read, and needs parts of the table before it can be used.
+/// An object that was read, and cannot be used until parts of the table are loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Waiter {
     Leaf(u64),
@@ -59,7 +59,7 @@ enum Waiter {
 #[derive(Debug)]
 enum Slot {
     Loaded {
-        /// It is copied before it changes while a checkpoint still needs the old one.
+        /// Copy-on-write, as a checkpoint in progress may still need the old version.
         leaf: Arc<Leaf>,
         /// Whether it was used since the clock hand passed it last.
         is_touched: bool,
@@ -81,7 +81,7 @@ pub(crate) enum ObjectName {
     Leaf(u64),
     Part(u32),
     Tally(u32),
-    /// Of a branch, counted from the oldest.
+    /// The number of a branch, and the index of its patch, counted from the oldest.
     Patch(u64, usize),
 }
 
@@ -91,7 +91,7 @@ pub(crate) struct Map {
     leaves: BTreeMap<u64, Slot>,
     /// Branches that are being read, each with the changes of its pages.
     loading_branches: BTreeMap<u64, Vec<Change>>,
-    /// Each with the bytes of the part or of its tally, whichever came first.
+    /// Parts that are being read, each with the bytes of the part or of its tally, whichever arrived first.
     loading_parts: BTreeMap<u32, Option<Vec<u8>>>,
     to_load: VecDeque<(ObjectName, ObjectRef)>,
     /// Number of objects that are being read.
@@ -103,7 +103,7 @@ pub(crate) struct Map {
     index: Index,
     /// Leaves being loaded that have queued changes or must be rewritten.
     pending_leaves: BTreeSet<u64>,
-    /// With the parts that each still lacks.
+    /// The waiting objects, each with the parts that it still lacks.
     waiting_for_parts: BTreeMap<Waiter, BTreeSet<u32>>,
     patches: patching::Patches,
     /// Memory use of the leaves in bytes.
@@ -430,7 +430,7 @@ fn apply(number: u64, leaf: &mut Leaf, change: Change, table: &mut BlockTable) {
     }
 }
 
-/// Pages of one record are no longer mapped.
+/// Subtracts pages of one record that are no longer mapped from the live count of their block.
 fn discount(table: &mut BlockTable, Location { block, position }: Location, pages: u32) {
     table.remove_live(block, pages, position.saved(pages));
 }

@@ -6,12 +6,12 @@ use torus_metadata_core::{Head, LogPosition, Snapshot, SnapshotId, Volume};
 use crate::forwarding::names::{keeper_of, unmarked};
 use crate::planted::{InjectedBug, is_planted};
 
-/// When a snapshot was taken.
+/// The position of a snapshot in the write order of its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     pub(crate) id: SnapshotId,
     pub(crate) position: LogPosition,
-    /// Its checkpoint, or 0 if that is a parent's.
+    /// The INode index of its checkpoint, or 0 if the checkpoint belongs to a parent.
     pub(crate) inode: INodeIndex,
     pub(crate) lineage: u64,
 }
@@ -26,7 +26,7 @@ impl Moment {
         Self::new(volume, snapshot.id, &snapshot.head, snapshot.lineage)
     }
 
-    /// Whether the content of a block of the volume is older. Only then may the snapshot need it.
+    /// Whether the content of a block of the volume is older than the snapshot. Only then may the snapshot need it.
     pub(crate) fn follows(&self, block: BlockRef) -> bool {
         let LogPosition { inode, block: index, .. } = self.position;
         match (unmarked(block), block.kind) {

@@ -1,5 +1,5 @@
-//! The complete blocks that a volume needs to be read: its own, those of its snapshots and its history, and those that it shares with
-//! its ancestors.
+//! The complete blocks that a volume needs to be read: its own, those of its snapshots and its history, and those that
+//! it shares with its ancestors.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::moment::KeptLog;
 
 #[derive(Debug, Default)]
 pub struct Needs {
-    /// A few of them may have no needed page: the counts of a block table can be too high.
+    /// A few of these blocks may have no needed page: the counts of a block table can be too high.
     pub blocks: BlockBits,
-    /// Why a table or a forwarding could not be read. The block that this has failed on is among the others.
+    /// Why a table or a forwarding could not be read. The unreadable block is included in `blocks`.
     pub error: Option<LoadError>,
 }
 
 impl Needs {
-    /// `ancestors` begins with the parent.
+    /// Reads the block tables of a volume. `ancestors` begins with the parent.
     pub fn read<'a>(
         services: &'a Services,
         volume: &'a Volume,

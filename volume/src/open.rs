@@ -50,7 +50,7 @@ pub async fn open(services: Services, name: &str, options: Options) -> Result<Vo
     open_found(services, found, options).await
 }
 
-/// Opens a volume again that has failed, so that its users can go on. It may have another name now.
+/// Reopens a volume that has failed, so that its users can continue. It may have been renamed since.
 ///
 /// # Errors
 /// Like [`open`], and [`OpenError::Outdated`] if others have used it since.
@@ -119,7 +119,7 @@ async fn start(
     let read = try_join(cluster.follow(), cluster.clone().reserve_inodes(INODES));
     let (followed, mut inodes) = in_time(deadline, read).await?;
     if found.awaits_first_home() {
-        // It may have got one with the reservation.
+        // The reservation may have given the volume its first home.
         in_time(deadline, cluster.follow()).await?;
     }
     let volume = followed.newest.borrow().1.clone();
@@ -199,8 +199,8 @@ fn spawn_writer(
     sender
 }
 
-/// Asks for the format that the volume needs. If older clients are in the way, the end of the log loses its frames, so that it
-/// is written again as plain records.
+/// Requests the format that the volume needs. If older clients prevent that, the frames at the end of the log are
+/// dropped, so that it is rewritten as plain records.
 async fn settle_format(
     cluster: &Cluster,
     options: &Options,
@@ -243,7 +243,7 @@ pub(crate) async fn find(services: &Services, name: &str) -> Result<Metadata, Op
     found.ok_or_else(|| OpenError::NoSuchVolume { name: name.to_owned() })
 }
 
-/// What encrypts and decrypts the pages, if the volume is encrypted.
+/// The key for the pages, if the volume is encrypted.
 pub(crate) async fn cipher(
     volume: &Metadata,
     options: &Options,

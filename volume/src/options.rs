@@ -13,7 +13,7 @@ use torus_metadata_core::{Meter, ProtectedKey, Volume, WriterRequest};
 
 use crate::{HolderId, JournalDirectory, PageCache, VolumeKey};
 
-/// Prepares the users of a volume for a snapshot that another client has requested. Their writes go on meanwhile.
+/// Prepares the users of a volume for a snapshot that another client has requested. Their writes continue meanwhile.
 pub trait SnapshotHook: Debug + Send + Sync {
     /// Whether snapshots of this volume may need preparation.
     fn applies_to(&self, volume: &Volume) -> bool;
@@ -43,12 +43,12 @@ pub struct Options {
     /// Bytes of log between two checkpoints. Up to four times as much if checkpoints are large;
     /// recovery never reads more than that.
     pub checkpoint_bytes: u64,
-    /// Has the pages that were written or read lately. Volumes can share it.
+    /// The cache of recently written or read pages. Volumes can share it.
     pub cache: PageCache,
     /// Cache of map leaves, in bytes. If changed leaves use it up, writes wait until a checkpoint is
     /// stored.
     pub map_bytes: usize,
-    /// The same for each GiB of the volume, if that is more.
+    /// Cache of map leaves per GiB of the volume, in bytes. Applies if the result exceeds `map_bytes`.
     pub map_bytes_per_gib: usize,
     pub aging: Aging,
     /// Returns the time in milliseconds since 1970. Checkpoints store it for display, and a history for its writes.
@@ -61,16 +61,16 @@ pub struct Options {
     /// Where acknowledged writes survive the process until peers have them. The next process with this
     /// directory replays them, and takes the volume over at once.
     pub journal: Option<JournalDirectory>,
-    /// Who uses the volume. A process that continues for a former one has the same.
+    /// Identifies the user of the volume. A process that continues for a former one has the same ID.
     pub holder: HolderId,
     /// Open the volume only if nobody else than this holder has opened it since it was last open here. Otherwise,
     /// what the holder has cached is outdated.
     pub must_continue: bool,
-    /// No client has asked for the volume. It is opened only if this host can continue, and no other host has writes to replay.
-    /// Otherwise the journal stays as it is, for an opener whose client can be told of a loss.
+    /// Set if no client has asked for the volume. It is then opened only if this host can continue, and no other host
+    /// has writes to replay. Otherwise the journal stays as it is, for an opener whose client can be told of a loss.
     pub must_be_whole: bool,
-    /// Other clients use the volume in turns, so its users cache nothing. They can continue after another client if they
-    /// have closed the volume for it. One that was taken from them may belong to their successor.
+    /// Whether other clients take turns with the volume, so that its users cache nothing. They can continue after
+    /// another client only if they handed the volume over. If it was taken from them, it may belong to their successor.
     pub is_shared: bool,
     /// The epoch in which this process has closed the shared volume for another client. It can then continue, whoever has
     /// used its journal since.
@@ -80,11 +80,11 @@ pub struct Options {
     pub keeps_writer: bool,
     /// Whether the home of a following volume moves to this host. Tools that open it for a short time leave it alone.
     pub attracts_home: bool,
-    /// Is reported with each renewal of the session.
+    /// The counters that are reported with each renewal of the session.
     pub meter: Option<Arc<Meter>>,
 }
 
-/// When a volume is tidied up. Simulations choose values that make tiny volumes behave like large ones.
+/// Thresholds for the maintenance of a volume. Simulations choose values that make tiny volumes behave like large ones.
 #[derive(Clone, Copy, Debug)]
 pub struct Aging {
     /// From this size of its stored map on, the volume gets the new format, whose checkpoints cost only what has changed.
@@ -96,9 +96,9 @@ pub struct Aging {
     /// The most runs that one step of an adoption changes in the map, and the pause after it.
     pub adopted_runs_max: usize,
     pub adoption_pause: Duration,
-    /// How long clients must have been quiet before ranges that they have read in sequence are put in order.
+    /// How long clients must be idle before ranges that they have read sequentially are defragmented.
     pub quiet_time: Duration,
-    /// A range is put in order if it is in this many times the blocks that it needs.
+    /// A range is defragmented if it is spread over this many times the blocks that it needs.
     pub scatter: usize,
     /// A history gets a point after this much log, which limits the time of a replay.
     pub point_bytes: u64,
@@ -120,9 +120,9 @@ impl Default for Aging {
 }
 
 impl Options {
-    /// With the memory for the map of a volume of this size.
+    /// These options with `map_bytes` scaled for a volume of this size.
     pub(crate) fn for_size(self, bytes: u64) -> Self {
-        // Thin volumes can have any size.
+        // The cache is capped, because thin volumes can have any size.
         const MAP_BYTES_MAX: usize = 1 << 30;
         let wanted = self.map_bytes_per_gib.saturating_mul((bytes >> 30) as usize);
         Self { map_bytes: self.map_bytes.max(wanted.min(MAP_BYTES_MAX)), ..self }

@@ -13,7 +13,7 @@ use crate::record::{
     ExtentKind, FRAME_PAGES, Frame, MAX_EXTENTS, MAX_PAGES, PAGE, RecordExtent, Stamp,
 };
 
-/// From this many bytes on, checksums take longer than to pass them to another thread.
+/// From this size on, computing the checksums takes longer than passing the work to another thread.
 const CHECKED_AHEAD: usize = 64 << 10;
 /// Compressing more bytes in one step would hold up the connection for more than 10 ms.
 const COMPRESSED_AT_ONCE: usize = 2 << 20;
@@ -67,13 +67,13 @@ struct Pending {
     count: u32,
     /// `None` for a zeroing.
     data: Option<Bytes>,
-    /// As in [`WriteData`].
+    /// The CRC of each page, as in [`WriteData`].
     crcs: Vec<u32>,
     /// The [serial number](frames) of its first page. For a zeroing, that of the next page of data.
     serial: u64,
     /// Whether compression was tried before it was queued.
     is_tried: bool,
-    /// Only if it differs from that of the operation before. Then a new record begins here.
+    /// Set only if the stamp differs from that of the previous operation. Then a new record begins here.
     stamp: Option<Stamp>,
 }
 
@@ -123,13 +123,13 @@ pub(crate) struct Overlay {
     /// Spans without overlap, by their first page. Those of operations that have left the queue are removed now and then.
     index: BTreeMap<u64, Span>,
     bytes: usize,
-    /// By the serial numbers of their first pages.
+    /// Compressed frames, by the serial numbers of their first pages.
     frames: BTreeMap<u64, Frame>,
     /// The serial numbers before which all pages were queued, tried for compression, and taken.
     queued_pages: u64,
     tried_pages: u64,
     taken_pages: u64,
-    /// For the next operation, and that of the last one.
+    /// The stamps of the next operation and of the last one.
     next_stamp: Option<Stamp>,
     last_stamp: Option<Stamp>,
 }
@@ -169,7 +169,7 @@ impl Overlay {
         self.next_stamp = Some(stamp);
     }
 
-    /// Whether it has the operations of a client with a history, and not copies.
+    /// Whether the operations are client writes to a volume with a history, rather than copies.
     pub(crate) fn is_stamped(&self) -> bool {
         self.last_stamp.is_some()
     }
@@ -291,7 +291,7 @@ impl Overlay {
         self.queue.push_back(pending);
     }
 
-    /// Puts a span over the older ones.
+    /// Inserts a span, trimming or removing the older ones that it overlaps.
     fn cover(&mut self, first: u64, new: Span) {
         while let Some((&start, span)) = self.index.range_mut(..new.end).next_back()
             && span.end > first

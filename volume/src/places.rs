@@ -20,7 +20,7 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    /// `head` is that of the snapshot, or else of the volume.
+    /// Opens the map of `head`, which belongs to `snapshot`, or to the volume if there is none.
     pub(crate) async fn open(
         services: &Services,
         volume: &Volume,
@@ -39,7 +39,8 @@ impl Places {
         Ok(Self { cluster, map })
     }
 
-    /// Those of the next runs from `page` on that are in `blocks`. Moves `page` behind them; `None` at the end of the map.
+    /// Scans the next runs from `page` on, and returns those in `blocks`. Advances `page`; `None` at the end of the
+    /// map.
     pub(crate) async fn next_in(
         &self,
         blocks: &BlockBits,

@@ -24,7 +24,7 @@ const UNITS_MAX: u64 = 1 << 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     header: u16,
-    /// `offset` less `header`.
+    /// `offset` minus `header`.
     detail: u16,
 }
 
@@ -38,12 +38,12 @@ pub(crate) enum Form {
 }
 
 impl Position {
-    /// Both are offsets in the block, in bytes.
+    /// The position of an uncompressed page. Both arguments are offsets in the block, in bytes.
     pub(crate) const fn plain(header: u32, offset: u32) -> Self {
         Self { header: (header / UNIT) as u16, detail: ((offset - header) / UNIT) as u16 }
     }
 
-    /// That of the first page of a compressed record.
+    /// The position of the first page of a compressed record.
     pub(crate) fn compressed(header: u32, length: u32, pages: usize) -> Self {
         let (units, pages) = ((length / UNIT) as u16, pages as u16);
         Self { header: (header / UNIT) as u16, detail: COMPRESSED | units << 7 | (pages - 1) << 4 }
@@ -70,7 +70,7 @@ impl Position {
         }
     }
 
-    /// That of the page that follows this one by `pages` in the same record.
+    /// The position of the page that follows this one by `pages` in the same record.
     pub(crate) fn advanced(self, pages: u16) -> Self {
         let step = if self.is_compressed() { 1 } else { UNITS_PER_PAGE };
         Self { detail: self.detail + pages * step, ..self }
@@ -96,12 +96,12 @@ impl Position {
         })
     }
 
-    /// `offset` and `header`.
+    /// The stored form: `offset` and `header`.
     pub(crate) fn encode(self) -> [u16; 2] {
         [self.header.wrapping_add(self.detail), self.header]
     }
 
-    /// `None` if no record can have `count` pages from there on.
+    /// Decodes the stored form. `None` if no record can have `count` pages from this position on.
     pub(crate) fn decode([offset, header]: [u16; 2], count: u32) -> Option<Self> {
         let position = Self { header, detail: offset.wrapping_sub(header) };
         let (count, start) = (u64::from(count), u64::from(header));

@@ -10,7 +10,7 @@ use torus_blockstore::{PeerId, Placement, Spread};
 use crate::planted::{InjectedBug, is_planted};
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
-/// The time between two moves onto the same peer that make no block safer.
+/// The backoff between moves onto the same peer that add no redundancy.
 const PAUSES: Backoff = Backoff::new(Duration::from_secs(10), LONGEST_PAUSE);
 
 /// The ring that placed a window, the peers that it leaves out, and how far the others spread its blocks.
@@ -31,14 +31,14 @@ impl Reach {
         self.excluded.is_empty()
     }
 
-    /// Makes this the least of both, with the older ring.
+    /// Narrows this reach to the minimum of both: the older ring, all excluded peers, and the smaller spread.
     pub(crate) fn narrow(&mut self, other: &Self) {
         self.ring = self.ring.min(other.ring);
         self.excluded.extend(&other.excluded);
         self.spread = self.spread.min(other.spread);
     }
 
-    /// Whether it has all peers of the other and more, or a wider spread.
+    /// Whether this reach has a strict superset of the other's peers, or a wider spread.
     pub(crate) fn exceeds(&self, other: &Self) -> bool {
         let has_more_peers =
             self.excluded.len() < other.excluded.len() && self.excluded.is_subset(&other.excluded);

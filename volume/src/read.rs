@@ -60,7 +60,7 @@ impl Content {
 pub(crate) enum Piece {
     Loaded(Content),
     Stored(StoredRun),
-    /// With its record, from the log. Decompressing it would hold up the writer.
+    /// A run and its compressed record from the log. The caller decompresses it, so that the writer is not delayed.
     Compressed(StoredRun, Bytes),
 }
 
@@ -218,7 +218,7 @@ impl StoredRun {
                     continue;
                 }
                 Err(error @ PoolError::Unavailable { .. }) => {
-                    // Peers without a copy may be silent for ever.
+                    // If all copies were tried, the silent peers have none, and may never answer.
                     if !avoid.is_empty() && avoid.len() >= cluster.places(self.block).await {
                         return Err(Error::Damaged { block: self.block });
                     }
@@ -288,7 +288,8 @@ impl StoredRun {
     }
 }
 
-/// Reads runs as they are stored, and passes each to `open`. A run that is damaged, or that a compaction has split, has several results.
+/// Reads runs as they are stored, and passes each to `open`. A run that is damaged, or that a compaction has split, has
+/// several results.
 pub(crate) async fn read_stored<T>(
     cluster: &Cluster,
     runs: &[StoredRun],

@@ -64,7 +64,7 @@ pub(crate) type Tag = [u8; 16];
 /// What the key needs to decrypt a page, wherever the page is now: the [`BlockRef`] of the record that it was
 /// encrypted for, 7 bytes of that record's sequence number, 1 byte for its number there, and its tag.
 pub type Envelope = [u8; 48];
-/// An envelope takes the room of this many tags.
+/// The size of an envelope, in tags.
 pub(crate) const ENVELOPE_TAGS: usize = size_of::<Envelope>() / size_of::<Tag>();
 
 const MAGIC: [u8; 4] = *b"TREC";
@@ -73,7 +73,7 @@ const VERSION_ENCRYPTED: u16 = 2;
 const VERSION_COPIED: u16 = 3;
 const VERSION_COMPRESSED: u16 = 4;
 const ZSTANDARD: u16 = 1;
-/// The codec and the length of a frame.
+/// The size of the codec and length fields before a frame, in bytes.
 const FRAME_PREFIX: usize = 4;
 const BLOCK: usize = 8;
 const EPOCH: usize = 32;
@@ -90,10 +90,10 @@ const EXTENT: usize = 16;
 /// A page as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredPage {
-    /// Its place in the volume.
+    /// The number of the page in the volume.
     pub number: u64,
     pub data: Bytes,
-    /// Only if it is encrypted.
+    /// Set only if the page is encrypted.
     pub envelope: Option<Envelope>,
 }
 
@@ -134,9 +134,9 @@ pub(crate) struct Header {
     pub(crate) length: u32,
     pub(crate) extents: Vec<RecordExtent>,
     pub(crate) page_crcs: Vec<u32>,
-    /// Only if the pages are encrypted. In version 3, the parts of their envelopes.
+    /// The authentication tags, if the pages are encrypted. In version 3, the envelopes in tag-sized parts.
     pub(crate) tags: Vec<Tag>,
-    /// Only if the pages are compressed. Then none follow the header.
+    /// Set only if the pages are compressed. Then no pages follow the header.
     pub(crate) frame: Option<Frame>,
     /// Only in a clock record.
     pub(crate) clock: Option<Box<ClockRecord>>,

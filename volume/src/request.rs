@@ -39,13 +39,13 @@ pub(crate) enum Request {
     Flush {
         reply: Reply<()>,
     },
-    /// Which runs of pages are mapped: page counts.
+    /// Which pages are mapped, as runs with their page counts.
     Mapped {
         page: u64,
         count: u32,
         reply: Reply<Vec<(u32, bool)>>,
     },
-    /// Where runs of pages are stored: page counts.
+    /// Where pages are stored, as runs with their page counts.
     Places {
         page: u64,
         count: u32,
@@ -66,7 +66,7 @@ pub(crate) enum Request {
     CheckFences {
         reply: Reply<bool>,
     },
-    /// What it takes to find the pages that were moved.
+    /// The [`Cluster`] handle, which is needed to find pages that a compaction has moved.
     Cluster {
         reply: Reply<Box<Cluster>>,
     },

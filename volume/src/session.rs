@@ -22,7 +22,7 @@ pub(crate) enum Held {
     Lock { volume: VolumeId, epoch: Epoch },
     /// A snapshot that must not be deleted while it is read.
     Pin { volume: VolumeId, snapshot: SnapshotId },
-    /// A place among the clients that take turns with a volume.
+    /// A registration as one of the clients that share a volume.
     Share { volume: VolumeId },
 }
 
@@ -53,7 +53,7 @@ pub async fn share(
 ) {
     // The session of the lock reports the counters.
     let options = Options { meter: None, ..options };
-    // It is also closed if `until` ends while the answer to `ShareVolume` is on its way.
+    // Kept outside of the future, so that the session is closed even if `until` ends during `ShareVolume`.
     let opened = Mutex::new(None);
     let register = || async {
         meta.level().await?.require(FeatureLevel::OWNERS)?;
@@ -72,7 +72,7 @@ pub async fn share(
         _ = listed => {}
     }
     if let Some(session) = opened.into_inner() {
-        // Otherwise it expires.
+        // If this fails, the session expires.
         let _ = timeout(options.session_ttl, meta.execute(Command::CloseSession(session))).await;
     }
 }

@@ -45,7 +45,7 @@ pub async fn open_snapshot(
     open_found(&services, &volume, found, &options, cipher).await
 }
 
-/// Boxed for the same reason as its namesake for volumes.
+/// Boxed, because an async function is compiled again in each crate that awaits it.
 #[inline(never)]
 pub(crate) fn open_found<'a>(
     services: &'a Services,

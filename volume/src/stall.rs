@@ -8,12 +8,12 @@ use tokio::time::{Instant, sleep};
 use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata_core::{Command, FeatureLevel, MetadataService, Meter, Queries};
 
-/// Longer than any failover.
+/// How long a request must wait to count as stalled. This is longer than any failover.
 const PATIENCE: Duration = Duration::from_secs(30);
 const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_REPORT: u32 = 5;
 
-/// Never ends.
+/// Watches the meter and reports stalls. Never returns.
 pub(crate) async fn report(
     meta: Arc<dyn MetadataService>,
     meter: Arc<Meter>,
@@ -33,7 +33,7 @@ pub(crate) async fn report(
             unthrottled_since = Instant::now();
         }
         let is_stalled = longest_wait.min(unthrottled_since.elapsed()) >= PATIENCE;
-        // A stall is reported again and again, as a lock that is taken anew does not have it.
+        // A stall is reported repeatedly, because retaking the lock clears the flag.
         if (is_stalled || is_reported)
             && meta.level().await.is_ok_and(|it| it >= FeatureLevel::STATES)
         {

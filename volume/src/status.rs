@@ -61,7 +61,7 @@ impl Status {
     pub(crate) async fn room_for(&self, length: usize) -> Option<SemaphorePermit<'_>> {
         let size = u32::try_from(length >> 10).map_or(LARGE_WRITES, |size| size.min(LARGE_WRITES));
         let reserved = self.0.large_writes.acquire_many(size).await.ok();
-        // Neither is ever closed, so this cannot fail.
+        // Neither the semaphore nor the channel is ever closed, so this cannot fail.
         drop(self.0.has_room.subscribe().wait_for(|has_room| *has_room).await);
         reserved
     }
@@ -87,7 +87,7 @@ impl Status {
 
     /// Waits until the volume has failed.
     pub(crate) async fn failed(&self) -> Error {
-        // The sender lives as long as this.
+        // The sender lives as long as `self`, so this cannot fail.
         drop(self.0.has_failed.subscribe().wait_for(|has_failed| *has_failed).await);
         self.unanswered()
     }

@@ -34,18 +34,18 @@ pub(crate) type Kept = BTreeMap<INodeRef, BlockBits>;
 pub(crate) struct Sweep {
     pub(crate) scope: Scope,
     pub(crate) log: KeptLog,
-    /// The snapshots that keep data with their checkpoints, oldest first.
+    /// The snapshots that keep data, each with its checkpoint, oldest first.
     pub(crate) snapshots: Vec<(Moment, INodeRef)>,
     /// The checkpoint of a snapshot that keeps only its map.
     pub(crate) map: Option<INodeRef>,
     pub(crate) forwardings: Vec<Forwarding>,
     /// Compactions from this ID on may not have ended.
     pub(crate) open_from: INodeIndex,
-    /// What former sweeps have found.
+    /// The blocks that earlier sweeps have found to be needed by snapshots.
     pub(crate) kept: Kept,
     /// If not empty, the sweep is only useful when one of these peers answers.
     pub(crate) awaited: BTreeSet<PeerId>,
-    /// To be held while the table of the current head is read, which keeps its blocks.
+    /// Held while the table of the current head is read, so that its blocks are not deleted.
     pub(crate) reader: ReadGuard,
 }
 

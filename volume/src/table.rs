@@ -1,8 +1,8 @@
 //! The block table: the blocks that a volume's map refers to, and how many pages of each are live.
 //!
-//! The map refers to a block by its *number*, an index into this table, which keeps extents small.
-//! A block without live pages is *dead*. The next checkpoint removes it from the table, and its
-//! number is reused, unless it is in the log that a history keeps. The table is [stored](format) in parts of 1,024 numbers, which are loaded on demand.
+//! The map refers to a block by its *number*, an index into this table, which keeps extents small. A block without live
+//! pages is *dead*. The next checkpoint removes it from the table, and its number is reused, unless it is in the log
+//! that a history keeps. The table is [stored](format) in parts of 1,024 numbers, which are loaded on demand.
 //!
 //! Beside its count, a block has the bytes that compression saves on these pages.
 //!
@@ -69,7 +69,7 @@ pub(crate) struct Slot {
 
 const _: () = assert!(size_of::<Slot>() == 16);
 
-/// The entries of a part. It is copied before it changes while a checkpoint still needs the old one.
+/// The entries of a part. Copy-on-write, as a checkpoint in progress may still need the old version.
 pub(crate) type Part = Arc<Entries>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,7 +97,7 @@ pub(crate) struct BlockTable {
     parts: Vec<Option<Part>>,
     /// Size of the table, including unused numbers. All parts but the last are full.
     count: u32,
-    /// What the names of the blocks have in common: each is a name with the low bits of its index cleared.
+    /// The common prefixes of block names: each is a name with the low bits of its index cleared.
     sources: Vec<BlockRef>,
     source_numbers: BTreeMap<BlockRef, u32>,
     /// Unused numbers in loaded parts.
@@ -113,9 +113,9 @@ pub(crate) struct BlockTable {
     dirty: BTreeSet<u32>,
     renamed: BTreeSet<u32>,
     totals: Totals,
-    /// Its blocks do not die.
+    /// The log that a history keeps. Its blocks never count as dead.
     kept: KeptLog,
-    /// The parts that may have blocks which were kept and no longer are: from which one on, and how many.
+    /// The parts still to be searched for blocks that are no longer kept: the next part, and how many remain.
     unsearched: (u32, u32),
 }
 
@@ -163,7 +163,7 @@ impl BlockTable {
         self.add_any(BlockRef { volume: self.volume, kind: BlockKind::Data, inode, index })
     }
 
-    /// The same for a block that may be a parent's.
+    /// Like [`add`](Self::add), for a block that may belong to a parent.
     pub(crate) fn add_any(&mut self, block: BlockRef) -> u32 {
         let slot = self.slot(block, 0, Seal { length: OPEN, crc: 0 });
         let number = match self.free.pop_first() {
@@ -275,7 +275,7 @@ impl BlockTable {
         }
     }
 
-    /// Lets a sealed block die whose counted pages are all hidden.
+    /// Marks a sealed block as dead. All its counted pages must be hidden by patches.
     pub(crate) fn retire(&mut self, number: u32) {
         let Some(entry) = self.get(number).filter(|entry| entry.live > 0) else { return };
         self.totals.remove(self.is_own(&entry), entry.live, entry.saved);

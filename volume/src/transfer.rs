@@ -1,4 +1,4 @@
-//! Moves pages out of the cluster and into it, as they are stored. So peers can do it, which have no keys.
+//! Exports and imports pages in their stored form. This needs no key, so peers can do it.
 //!
 //! A [`StoredReader`] reads a snapshot. A [`Builder`] writes a volume that has no writer. It can make the map before it
 //! has the data. Then the volume can be used at once, and its readers ask for the blocks that are still to come.
@@ -24,11 +24,11 @@ use crate::extent::StoredRun;
 use crate::forwarding::unmarked;
 use crate::record::{Header, PAGE, StoredPage};
 
-/// A writer would wait for ever. A job reports the failure, and is tried again.
+/// The time limit for storing a block. A writer would wait for ever, but a job reports the failure and is retried.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl StoredRun {
-    /// Its pages, of which `data` has the bytes.
+    /// Splits `data`, the content of this run, into pages.
     pub(crate) fn stored_pages(self, header: &Header, mut data: Bytes) -> Option<Vec<StoredPage>> {
         let page = |(run, index): (Self, _)| StoredPage {
             number: run.page,

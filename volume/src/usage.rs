@@ -85,7 +85,7 @@ async fn recounting<T>(
     volume: &Volume,
     count: Count<T>,
 ) -> Result<T, LoadError> {
-    /// Data that is really lost must not keep it counting a busy volume.
+    /// Limits the retries, so that a real loss does not make a busy volume be counted for ever.
     const RECOUNTS: usize = 5;
     let mut volume = Cow::Borrowed(volume);
     for _ in 0..RECOUNTS {
@@ -281,7 +281,7 @@ async fn count_snapshots(services: &Services, volume: &Volume) -> Result<Snapsho
     let of_head = needed.len();
     let (mut readings, mut firsts) = (BTreeMap::new(), Vec::new());
     for snapshot @ Snapshot { id, head, .. } in Vec::from_iter(volume.listed_snapshots()) {
-        // After the second time, the blocks of a part are known to be shared.
+        // A part is read at most twice: after that, its blocks are known to be shared.
         let is_wanted = |part| {
             snapshot.keeps_data()
                 && *readings.entry(part).and_modify(|it| *it += 1).or_insert(1) <= 2

@@ -26,12 +26,12 @@ pub struct Volume {
     status: Status,
     /// When it was taken, if it is a snapshot.
     taken_ms: Option<u64>,
-    /// Then the checksums are those of the encrypted pages.
+    /// Whether pages are encrypted. Then the checksums cover the encrypted pages.
     is_encrypted: bool,
     pub(crate) epoch: Epoch,
     pub(crate) has_lost_writes: bool,
     pub(crate) whole_since: Epoch,
-    /// Of the lock of a shared volume.
+    /// The lease of the lock, if the volume is shared.
     pub(crate) lease: Option<Lease>,
 }
 
@@ -56,7 +56,7 @@ impl Volume {
         }
     }
 
-    /// The volume, whatever its name is now.
+    /// The ID of the volume, which survives a rename.
     pub fn id(&self) -> VolumeId {
         self.id
     }
@@ -71,7 +71,7 @@ impl Volume {
         self.has_lost_writes
     }
 
-    /// The clients of earlier writers than that of this epoch may have lost writes, or missed those of another host.
+    /// Clients whose writer had an epoch before this one may have lost writes, or missed those of another host.
     pub fn whole_since(&self) -> Epoch {
         self.whole_since
     }
@@ -125,8 +125,8 @@ impl Volume {
         self.request(|reply| Request::Read { page, count, reply }).await
     }
 
-    /// Waits until it is certain that no other client of a shared volume has newer content. Without a lease, the peers
-    /// say so: reads go on while the metadata has no majority.
+    /// Waits until it is certain that no other client of a shared volume has newer content. Without a valid lease, the
+    /// peers confirm that, so reads continue while the metadata has no majority.
     async fn check_lock(&self) -> Result<(), Error> {
         while self.lease.as_ref().is_some_and(|lease| !lease.is_valid() || self.has_failed()) {
             if self.request(|reply| Request::CheckFences { reply }).await? {
@@ -151,8 +151,8 @@ impl Volume {
         self.request(|reply| Request::Write { offset, data, fua, reply }).await
     }
 
-    /// Waits until the buffer has room for a large write. It must begin then, and has the room until the result is dropped.
-    /// Small writes need not call this, so they do not wait behind large ones.
+    /// Waits until the buffer has room for a large write, and reserves it until the result is dropped. The write must
+    /// begin right away. Small writes need not call this, so they do not wait behind large ones.
     pub async fn room_for(&self, length: usize) -> Option<SemaphorePermit<'_>> {
         tokio::select! {
             room = self.status.room_for(length) => room,

@@ -27,7 +27,7 @@ impl INodeStore {
         self.blocks_and_log(inode, KeptLog::none(volume), is_wanted, found).await
     }
 
-    /// The same with the blocks of the kept log that it lists.
+    /// Like [`blocks`](Self::blocks), and includes the blocks of the kept log that the table lists.
     pub(crate) async fn blocks_and_log(
         &self,
         inode: INodeRef,
@@ -43,7 +43,7 @@ impl INodeStore {
         self.all_blocks(inode, kept, is_wanted, own).await
     }
 
-    /// The same with the blocks of the volume's ancestors.
+    /// Like [`blocks_and_log`](Self::blocks_and_log), and includes the blocks of the volume's ancestors.
     pub(crate) async fn all_blocks(
         &self,
         inode: INodeRef,
@@ -89,7 +89,7 @@ impl INodeStore {
         Ok(blocks)
     }
 
-    /// Passes on the blocks of the parts of a table that are wanted.
+    /// Passes the blocks in the wanted parts of a table to `found`.
     async fn list(
         &self,
         inode: INodeRef,

@@ -85,7 +85,7 @@ pub(crate) struct ObjectRef {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PatchRef {
     pub(crate) place: ObjectRef,
-    /// How many it changes.
+    /// The number of pages that the patch changes.
     pub(crate) pages: u64,
 }
 

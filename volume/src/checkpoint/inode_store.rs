@@ -56,7 +56,7 @@ impl INodeStore {
         Root::decode(&bytes).ok_or(LoadError::Format { inode })
     }
 
-    /// One object.
+    /// Reads one object and verifies its CRC.
     pub(crate) async fn object(&self, place: ObjectRef) -> Result<Bytes, LoadError> {
         let intact = |bytes: &Bytes| (crc32fast::hash(bytes) == place.crc).then(|| bytes.clone());
         self.verified(place.inode, place.offset, place.length, intact).await

@@ -6,7 +6,7 @@ use torus_metadata_core::{FeatureLevel, Mark, Volume};
 use super::Cluster;
 
 impl Cluster {
-    /// Whether such peers gain space by making the volume's data cold early, and are new enough to do so.
+    /// Whether nearly full peers gain space by cooling the volume's data early, and support doing so.
     pub(crate) fn can_cool_early(&self) -> bool {
         let (has_new_peers, known) = (self.has_new_peers(), self.view.read());
         let frees = |it: &Volume| {
@@ -16,8 +16,8 @@ impl Cluster {
         has_new_peers && known.volume(self.identity.volume, frees) == Some(Some(true))
     }
 
-    /// The mark of the cold blocks, if their copies would stay young and use up the last room. That is so during an upgrade,
-    /// and while the cold class is far into its reserve.
+    /// The cold mark, if copies of cold blocks could not become cold again and would use up the remaining space. This
+    /// happens during an upgrade, and while the cold class has used much of its reserve.
     pub(crate) fn immovable_before(&self) -> Option<Mark> {
         let volume = self.identity.volume;
         let read = |it: &Volume| Some((it.cooling.cold?, it.classes.cold().is_some()));
@@ -29,7 +29,7 @@ impl Cluster {
         (young.free < young.wanted && is_stuck).then_some(mark)
     }
 
-    /// The level of the view can be outdated, but a writer has a site only from that level on.
+    /// Whether the peers support level 10. The view's level can be outdated, but a writer site also implies that level.
     fn has_new_peers(&self) -> bool {
         let known = self.view.read();
         known.level >= Some(FeatureLevel::ROOM)

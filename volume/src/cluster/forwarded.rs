@@ -44,7 +44,7 @@ impl Cluster {
         for &volume in volumes {
             for forwarding in self.needed_forwardings(volume) {
                 let moved = self.moves(volume, forwarding).await?.apply(runs).await;
-                // Its map stays failed.
+                // After a failed load the forwarding's map fails every call, so it is dropped.
                 runs = moved.inspect_err(|_| {
                     _ = self.forwardings.loaded.lock().remove(&(volume, forwarding.id))
                 })?;

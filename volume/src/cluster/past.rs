@@ -19,7 +19,7 @@ use crate::log::Witness;
 use crate::retry::RETRY_DELAY;
 
 const RETRY: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(3));
-/// Further attempts to find a block that no peer has. It may be moving between two.
+/// Retries for a block that no peer has. It may be moving between two peers.
 const MISSES_MAX: u32 = 4;
 
 /// The last checkpoint of a writer, and the first block of the log that it does not cover. Clones share it.
@@ -35,7 +35,7 @@ impl LastCheckpoint {
         self.0.lock().as_ref().map(|(inode, _)| inode.clone())
     }
 
-    /// Whether the block of the log may be freed.
+    /// Whether the checkpoint covers this block of the log, which may then be freed.
     fn covers(&self, block: &Witness) -> bool {
         self.0.lock().as_ref().is_some_and(|(_, log)| block.block.index < *log)
     }
@@ -64,7 +64,7 @@ impl Cluster {
         while let Some(witness) = current()
             && let Finding::Forgotten { silent } = self.look_for(&witness).await
         {
-            // A later writer may have freed it.
+            // A later writer may have freed the block.
             let newest = self.follow().await?.newest.borrow().1.epoch;
             if newest != self.identity.epoch {
                 return Err(Error::TakenOver { newest });
@@ -96,9 +96,9 @@ impl Cluster {
         for peer in asked {
             match self.pool.fetch(*peer, block).await {
                 Ok(Some((state, copy))) if has_kept_seal(state, &copy) => return Finding::Kept,
-                // Any other peer may have passed it on.
+                // A peer where the ring does not place the block may have moved its copy to another.
                 Ok(_) => is_forgotten |= peers.contains(peer) && places.contains(peer),
-                // What a removed peer has taken with it, a user has given up.
+                // Data on a removed peer was given up by an operator, so it does not count as forgotten.
                 Err(_) => {}
             }
         }
@@ -112,8 +112,8 @@ impl Cluster {
     }
 }
 
-/// A copy without its seal is of no use even if it has all data: only a recovery can seal it again, and a new head would put it
-/// out of a recovery's reach. It is empty if its peer cannot tell.
+/// Whether a copy is still sealed. An unsealed copy is useless even if it has all data: only a recovery can seal it
+/// again, and none would read it after a new head. An empty copy means that its peer cannot tell.
 fn has_kept_seal(state: BlockState, copy: &[u8]) -> bool {
     state.seal().is_some() || copy.is_empty()
 }

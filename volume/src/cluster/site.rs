@@ -8,7 +8,7 @@ use torus_metadata_core::{Command, FeatureLevel, Queries, Revision, Volume, Writ
 use super::Cluster;
 use crate::Error;
 
-/// A host can get its first disk, and a cluster its next level, at any time.
+/// The retry interval. A host can get its first disk, and a cluster its next level, at any time.
 const INTERVAL: Duration = Duration::from_secs(30);
 
 impl Cluster {
@@ -20,7 +20,8 @@ impl Cluster {
         }
     }
 
-    /// For a volume that begins to follow while it is open, or that was opened before the cluster knew homes.
+    /// Reports the writer's site whenever it is missing: the volume may start to follow its client while it is open, or
+    /// may have been opened before the cluster supported homes.
     pub(crate) async fn keep_site_known(self, mut volume: watch::Receiver<(Revision, Volume)>) {
         let is_due = |(_, it): &(Revision, Volume)| {
             it.writer_site.as_ref().is_none_or(|site| it.follows_client() && site.host.is_none())

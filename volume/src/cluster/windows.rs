@@ -58,7 +58,7 @@ impl Cluster {
         self.open_window_beside(plan, None).await
     }
 
-    /// The same, and commits `head` at the same time. Either may come first: a head without a window has an empty log.
+    /// Commits a window and `head` concurrently. Either may come first: a head without a window has an empty log.
     pub(crate) async fn open_window_beside(
         &self,
         mut plan: WindowPlan,

@@ -6,11 +6,11 @@ use crate::block_bits::BlockBits;
 use crate::forwarding::Manifest;
 use crate::record::PAGE;
 
-/// A compaction begins when this part of the blocks is garbage, and leaves at most that part. `docs/decisions/aging.md` compares
-/// other choices.
+/// A compaction begins when the fraction `BEGIN` of the blocks is garbage, and leaves at most `END`.
+/// `docs/decisions/aging.md` compares other choices.
 const BEGIN: (u64, u64) = (1, 5);
 const END: (u64, u64) = (1, 8);
-/// The same in a cluster that is nearly full.
+/// The thresholds in a cluster that is nearly full.
 const BEGIN_WHEN_FULL: (u64, u64) = (1, 10);
 const END_WHEN_FULL: (u64, u64) = (1, 16);
 
@@ -42,8 +42,8 @@ impl Limits {
         self.space.free < self.space.wanted
     }
 
-    /// The most bytes to copy. The sources are freed only at the end, and writers need space meanwhile. A full cluster lends
-    /// half of its reserve, as deleting snapshots might otherwise free nothing.
+    /// The most bytes to copy. The sources are freed only at the end, and writers need space meanwhile. In a full
+    /// cluster, half of the reserve may be used, as deleting snapshots might otherwise free nothing.
     pub(super) fn room(&self) -> u64 {
         (self.space.free / 2).max(self.space.wanted / 2 / self.peers.max(1))
     }

@@ -39,7 +39,7 @@ pub async fn recover_forwardings(
         // Any other owner has later versions of the pages.
         let is_wanted = id > last.forwarding && (keeper <= last.snapshot || owner == last.head);
         let is_there = |block| stored.contains(block) || moved.contains(block);
-        // One that was never committed may have been deleted in part. Its sources are still there then.
+        // A forwarding that was never committed may be partly deleted. Then its sources still exist.
         let is_whole = (0..targets).all(|number| is_there(target(volume.id, id, keeper, number)));
         let is_usable = is_whole || (have_all_answered && !sources.iter().any(is_there));
         if volume.compaction.forwardings.contains(&forwarding)

@@ -1,7 +1,7 @@
-//! Brings back the pages of lost blocks from backups. It is a compaction whose sources are those blocks. So it mends the
-//! head, the snapshots and the clones at once, while they are in use, and without their key.
+//! Restores the pages of lost blocks from backups. A repair is a compaction whose sources are those blocks. So it fixes
+//! the head, the snapshots and the clones at once, while they are in use, and without their key.
 //!
-//! A backup has the data of a page if its snapshot has that page in the same place. A page that nothing has is forwarded
+//! A backup has the data of a page if its snapshot has that page in the same place. An unrecoverable page is forwarded
 //! to a target that is never stored, so it stays lost, and no map names a source after the adoption.
 
 use std::collections::BTreeSet;
@@ -31,18 +31,18 @@ pub struct Repair<'a> {
     services: &'a Services,
     options: &'a Options,
     volume: &'a Volume,
-    /// `None` if the map of its snapshot is lost.
+    /// The map of each backup's snapshot; `None` if that map is lost.
     backups: Vec<Option<Places>>,
     remains: Remains,
-    /// The pages that nothing had at the first attempt. Only these may be given up, at the second one.
+    /// The pages that the first pass could not recover. The second pass may give up only these.
     missed: BTreeSet<u64>,
 }
 
-/// Where the pages of some runs can be had.
+/// Where the pages of some runs can be recovered from.
 #[derive(Default)]
 struct Salvage {
     sound: Vec<StoredPage>,
-    /// With the number of the backup.
+    /// The pages that are in backups, each with the number of its backup.
     in_backups: Vec<(usize, u64)>,
     lost: Vec<u64>,
 }
@@ -109,7 +109,7 @@ impl<'a> Repair<'a> {
         Ok(false)
     }
 
-    /// The blocks of which some page is sound or in a backup. The peers cannot make further copies of a damaged block.
+    /// Chooses the blocks with at least one page that is intact or in a backup. Peers cannot replicate a damaged block.
     async fn choose(
         &mut self,
         owner: Owner<'_>,
@@ -169,7 +169,7 @@ impl<'a> Repair<'a> {
         fetch: &Fetch<'_, E>,
     ) -> Result<(), E> {
         if !self.missed.is_empty() {
-            // As long as a read would look for them.
+            // Waits as long as a read would retry for these pages.
             tokio::time::sleep(RETRY_DELAY * MAX_MISSES).await;
         }
         self.remains = Remains::default();

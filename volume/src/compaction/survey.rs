@@ -27,7 +27,7 @@ pub(super) struct Owner<'a> {
     former: Option<Moment>,
 }
 
-/// The maps of one volume in which the last look found too little garbage.
+/// The maps of one volume in which the last survey found too little garbage.
 #[derive(Debug, Default)]
 pub struct Surveys(BTreeSet<Surveyed>);
 
@@ -156,7 +156,7 @@ impl Owner<'_> {
                 let blocks = || {
                     let listed = table
                         .iter()
-                        // A history has kept such a block, and a sweep deletes it.
+                        // A block without live pages was only kept for a history, and a sweep deletes it.
                         .filter(|(_, it)| it.live > 0)
                         .map(|(_, it)| (it.block, in_pages(it.live_bytes()) as u32))
                         .filter(|(it, _)| it.volume == volume.id && is_listed(*it));
@@ -178,7 +178,7 @@ impl Owner<'_> {
     }
 }
 
-/// Compressed pages count as the plain ones that would take the same space.
+/// Converts bytes to pages, so that compressed data is counted by the space that it takes.
 fn in_pages(bytes: u64) -> u64 {
     bytes.div_ceil(PAGE.into())
 }

@@ -21,7 +21,7 @@ use crate::checkpoint::{INodeStore, LoadError};
 const KIND: ([u8; 4], u32) = (*b"TFWD", 1);
 const FIXED: usize = 52;
 const GROUP_LEN: usize = 32;
-/// No INode has that many blocks.
+/// The block index of a manifest. It cannot collide, as no INode has that many blocks.
 const INDEX: BlockIndex = BlockIndex(1 << 62);
 
 #[derive(Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
-//! Turns a volume that starts as a point into what its source was at a later second.
+//! Replays the log onto a volume that starts as a point, until it equals its source at a later second.
 //!
-//! The log is read backwards from that second, so only the last version of each page is stored. To do that again gives the
-//! same content, so the next peer simply starts from the beginning.
+//! The log is read backwards from that second, so only the last version of each page is stored. A replay is idempotent,
+//! so a peer that takes over simply starts from the beginning.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -32,10 +32,10 @@ const SORTED_PAGES: usize = 8192;
 /// Requests to peers wait without end. A step gives up after this time, so that the peer can say why.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Carries out the [`Replay`] of a volume, and commits its result. Returns why it can never be done, if that is so.
+/// Carries out the [`Replay`] of a volume, and commits its result. Returns the reason if it has failed permanently.
 ///
 /// # Errors
-/// Another attempt may succeed.
+/// Only transient errors, after which another attempt may succeed.
 pub fn replay<'a>(
     services: &'a Services,
     volume: &'a Volume,
@@ -47,7 +47,7 @@ pub fn replay<'a>(
         services.meta.execute(Command::Transact(Transaction { volumes, records: vec![] })).await?;
         let epoch = Epoch(volume.epoch.0 + 1);
         let built = match build(services, (volume, epoch), order, options).await {
-            // The blocks of a log that has given way meanwhile only seem to be lost.
+            // If the history was shortened meanwhile, its deleted blocks look lost. Then that is the error to report.
             Err(error) => find_log(services, order).await.and(Err(error)),
             built => built,
         };
@@ -85,7 +85,7 @@ async fn find_log(
     Ok((source, base.zip(end).ok_or(Error::HistoryGone)?.into()))
 }
 
-/// Returns the size that the source had.
+/// Builds the volume. Returns the size that the source had at the requested second.
 async fn build(
     services: &Services,
     (volume, epoch): (&Volume, Epoch),
@@ -142,11 +142,11 @@ async fn in_time<T, E: Into<OpenError>>(
     timeout(STEP_TIMEOUT, step).await.map_err(|_| OpenError::TimedOut)?.map_err(Into::into)
 }
 
-/// The last version of each page, of records that come newest first.
+/// Collects the last version of each page from records that are added newest first.
 #[derive(Default)]
 struct Newest {
     seen: RangeSet<u64>,
-    /// What is not stored yet.
+    /// The pages and the zeroed ranges that are not stored yet.
     pages: Vec<StoredPage>,
     zeroed: Vec<Range<u64>>,
 }

@@ -41,11 +41,11 @@ impl Traffic {
 pub(super) struct Segment<'a> {
     cluster: &'a Cluster,
     end: &'a Snapshot,
-    /// In order, with their lengths.
+    /// The blocks in log order, with their lengths.
     blocks: Vec<(BlockRef, u32)>,
-    /// The first records that were read, by the places of their blocks.
+    /// The first clock record of each block that was read, by the block's index in `blocks`.
     starts: BTreeMap<usize, ClockRecord>,
-    /// The clock records of the block that was last searched, with its place.
+    /// The index and the clock records of the block that was last searched.
     searched: Option<(usize, Vec<ClockRecord>)>,
 }
 
@@ -105,7 +105,7 @@ impl<'a> Segment<'a> {
         Ok(next.map_or(Traffic::until(self.end.clock()), traffic))
     }
 
-    /// The records and the bytes of a block. One that no peer has may be moving between two of them.
+    /// Reads the records and the bytes of a block. Retries if no peer has it, as it may be moving between two peers.
     pub(super) async fn read(&self, at: usize) -> Result<(Vec<Header>, Bytes), Error> {
         let ((block, length), mut misses) = (self.blocks[at], 0);
         loop {
@@ -132,7 +132,7 @@ impl<'a> Segment<'a> {
         let first = self.cluster.pool.read(block, vec![range], Vec::new()).await;
         let header = match first.ok().and_then(|(_, bytes)| decode_header(&bytes, block, 0).ok()) {
             Some(header) => Some(header),
-            // That tries all copies.
+            // Reading the whole block tries all copies.
             None => self.read(at).await?.0.into_iter().next(),
         };
         Ok(*header.and_then(|it| it.clock).ok_or(Error::HistoryGap)?)

@@ -13,17 +13,17 @@ use crate::{Error, Options, Services};
 /// The traffic of a volume over time.
 #[derive(Clone, Debug)]
 pub struct Timeline {
-    /// From each of the chosen seconds to the next. Writes after the last point are missing.
+    /// The traffic between each two consecutive requested seconds. Writes after the last point are missing.
     pub steps: Vec<Traffic>,
-    /// What no step has, because the log of these seconds was given up. Oldest first.
+    /// The traffic that is in no step, because the log of these seconds was dropped. Oldest first.
     pub gaps: Vec<(RangeInclusive<u64>, Traffic)>,
 }
 
-/// `seconds` must ascend.
+/// The traffic of a volume between each two of `seconds`, which must be in ascending order.
 ///
 /// # Errors
-/// [`Error::HistoryGone`] if `volume` is out of date: a part of its history has expired, was thinned out or has given
-/// way before it was read. [`Error::Refused`] if it was purged. Others if a block of the log cannot be read.
+/// [`Error::HistoryGone`] if `volume` is out of date: a part of its history has expired, was thinned out or was
+/// shortened before it was read. [`Error::Refused`] if it was purged. Others if a block of the log cannot be read.
 pub fn traffic<'a>(
     services: &'a Services,
     volume: &'a Volume,
@@ -35,7 +35,7 @@ pub fn traffic<'a>(
         let _followed = cluster.follow().await?;
         let mut steps = vec![Traffic::default(); seconds.len().saturating_sub(1)];
         let mut gaps = Vec::new();
-        // The oldest come first, to stay ahead of their expiry.
+        // The oldest spans are read first, as they expire first.
         for (Span { base, log, .. }, clock, last) in ended_spans(volume) {
             let [from, to] = [base.clock(), clock].map(Traffic::until);
             let first = last.min(base.clock().second);
@@ -73,8 +73,8 @@ fn ended_spans(volume: &Volume) -> impl Iterator<Item = (Span<'_>, Clock, u64)> 
     Vec::from_iter(newest_first).into_iter().rev()
 }
 
-/// The totals of the log up to each of these seconds. Nothing keeps a segment for this reader, so it stops when the
-/// history no longer has it. Its blocks would seem to be lost.
+/// The totals of the log up to each of these seconds. The segment is not pinned, so this stops when the history drops
+/// it. Otherwise its blocks would seem to be lost.
 async fn read(
     cluster: &Cluster,
     base: &Snapshot,

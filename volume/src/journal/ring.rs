@@ -199,7 +199,7 @@ impl Ring {
         bytes
     }
 
-    /// Makes the current range count. Overwrites the older header.
+    /// Commits the current range by overwriting the older header.
     fn store_header(&mut self) {
         self.count += 1;
         let fields = [self.count, self.owner.writer.0, self.range.start, self.range.end];

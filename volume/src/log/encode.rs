@@ -7,16 +7,17 @@ use crate::overlay::{Batch, page_crcs};
 use crate::position::Position;
 use crate::record::{PAGE, Place, encode_compressed, encode_header};
 
-/// What a record has beside the data of its batch.
+/// The parts of a record other than the data of its batch.
 pub(crate) struct Encoded {
     pub(crate) header: Bytes,
-    /// Of the pages that follow the header.
+    /// The CRCs of the pages that follow the header.
     pub(crate) crcs: Vec<u32>,
     /// The position of the first page.
     pub(crate) first: Position,
 }
 
-/// Leaves in `batch` the data that follows the header: encrypted pages if there is a key, and none if it has a frame.
+/// Encodes a record. Leaves in `batch` the data that follows the header: encrypted if there is a key, and none if the
+/// batch has a frame.
 pub(crate) fn encode(
     place: &Place,
     batch: &mut Batch,

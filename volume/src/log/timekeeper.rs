@@ -8,12 +8,12 @@ use crate::record::{ClockRecord, ExtentKind, Header, PAGE, RecordExtent, Stamp};
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Timekeeper {
     pub(crate) clock: Clock,
-    /// Of the volume, in bytes.
+    /// The size of the volume, in bytes.
     pub(crate) size: u64,
 }
 
 impl Timekeeper {
-    /// The record that goes before the next writes. A time that has gone back stands still until it has caught up.
+    /// The clock record for the next writes. If the wall clock goes back, the timestamp stays until it has caught up.
     pub(super) fn record(&mut self, stamp: Option<Stamp>) -> ClockRecord {
         if let Some(Stamp { second, size }) = stamp {
             (self.clock.second, self.size) = (self.clock.second.max(second), size);
@@ -33,7 +33,7 @@ impl Timekeeper {
         }
     }
 
-    /// Moves past a block that a recovery has found.
+    /// Advances the clock past a block that a recovery has found.
     pub(crate) fn pass(&mut self, headers: &[Header]) {
         self.clock.blocks += 1;
         for header in headers {

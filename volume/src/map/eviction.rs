@@ -26,7 +26,7 @@ impl Map {
             if let Slot::Loaded { leaf, is_touched } = slot
                 && !std::mem::take(is_touched)
                 && !self.dirty.contains(&number)
-                // Nor does a checkpoint that is being encoded have it.
+                // A checkpoint that is being encoded holds a second reference.
                 && Arc::strong_count(leaf) == 1
                 && !matches!(self.index.leaf(number), LeafPlace::At(at) if Some(at.inode) == not_in)
             {

@@ -55,7 +55,7 @@ impl Patch {
         self.entries.iter().map(Entry::change)
     }
 
-    /// The changes of a range, cut to it.
+    /// The changes that overlap a range, clipped to it.
     pub(super) fn within(&self, page: u64, count: u32) -> impl Iterator<Item = Change> {
         let entries = &self.entries[self.overlapping(page, count)];
         entries.iter().filter_map(move |entry| clip(entry.change(), page, count.into()))
@@ -92,7 +92,7 @@ impl Patch {
         visible.retain(|change| change.count > 0);
         self.pages += visible.iter().map(|change| u64::from(change.count)).sum::<u64>();
         self.entries.extend(visible.into_iter().map(Entry::of));
-        // It takes linear time for two sorted runs.
+        // The stable sort merges two sorted runs in linear time.
         self.entries.sort_by_key(|entry| entry.start);
     }
 

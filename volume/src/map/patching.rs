@@ -19,7 +19,7 @@ use crate::planted::{InjectedBug, is_planted};
 use crate::record::PAGE;
 use crate::table::BlockTable;
 
-/// A read may need all patches of its branch.
+/// The depth at which a stack is folded. A read may need all patches of its branch.
 const DEPTH_MAX: usize = 16;
 /// Stacks that are loaded for folding at the same time.
 const FOLDS: usize = 32;
@@ -29,7 +29,7 @@ const FOLDS: usize = 32;
 pub(crate) struct Budget {
     /// Memory for changed leaves.
     pub(crate) memory: usize,
-    /// Leaves that each checkpoint may store although their changes do not pay for it. So small maps have no patches.
+    /// Bytes of leaves that each checkpoint may store even if merging is not worth it. So small maps have no patches.
     pub(crate) credit: u64,
     pub(crate) data_per_leaf_byte: u64,
 }
@@ -40,11 +40,11 @@ pub(super) struct Patches {
     budget: Option<Budget>,
     credit_used: u64,
     stacks: BTreeMap<u64, Stack>,
-    /// What is done when these stacks are loaded.
+    /// The pending fold or merge of each stack that is being loaded.
     due: BTreeMap<u64, Due>,
     /// The branches whose stacks differ from those of the last checkpoint.
     dirty: BTreeSet<u64>,
-    /// Of the layers that are loaded, in bytes.
+    /// Memory use of the loaded layers, in bytes.
     memory: usize,
 }
 
@@ -65,7 +65,7 @@ struct Stack {
 /// A patch that no longer changes.
 #[derive(Clone, Debug)]
 pub(super) struct Layer {
-    /// `None` until a checkpoint has it.
+    /// Where the patch is stored. `None` until a checkpoint has stored it.
     place: Option<ObjectRef>,
     changes: u64,
     pages: u64,
@@ -112,7 +112,7 @@ impl Patches {
         self.stacks.range(first..).next().map(|(branch, _)| *branch)
     }
 
-    /// Whether a patch changes the leaf. They must be loaded.
+    /// Whether a patch changes the leaf. The patches of its branch must be loaded.
     pub(super) fn touch(&self, leaf: u64) -> bool {
         let page = leaf % BRANCH_LEAVES * LEAF_PAGES;
         let patches =
@@ -135,7 +135,7 @@ impl Patches {
         taken
     }
 
-    /// Writes the new layers of such a stack to the stream.
+    /// Writes the new layers of a stack from [`take_dirty`](Self::take_dirty) to the stream.
     pub(super) fn store(
         &mut self,
         branch: u64,
@@ -165,7 +165,7 @@ impl Patches {
 }
 
 impl Stack {
-    /// Those that are loaded, oldest first.
+    /// The loaded patches, oldest first.
     fn patches(&self) -> Vec<&Patch> {
         self.layers.iter().filter_map(Layer::loaded).chain([&self.top]).collect()
     }
@@ -191,12 +191,12 @@ impl Stack {
 }
 
 impl Map {
-    /// Only for a volume with the new format.
+    /// Enables patches. The volume must have the new format.
     pub(crate) fn allow_patches(&mut self, budget: Budget) {
         self.patches.budget = Some(budget);
     }
 
-    /// Whether pages may be counted although they are hidden.
+    /// Whether there are patches. Then the live counts may include hidden pages.
     pub(crate) fn has_patches(&self) -> bool {
         !self.patches.stacks.is_empty()
     }
@@ -234,7 +234,7 @@ impl Map {
         }
     }
 
-    /// Merges the stacks for which there was no memory, and folds deep ones.
+    /// Merges the stacks that could not be merged earlier for lack of memory, and folds deep ones.
     pub(crate) fn tidy_patches(&mut self) {
         let mut deep = Vec::<(usize, u64)>::new();
         for branch in self.patches.stacks.keys().copied().collect::<Vec<_>>() {
@@ -329,7 +329,7 @@ impl Map {
         Some(())
     }
 
-    /// A layer has the parts of the table that it needs, or cannot be read.
+    /// Ends the load of a layer: the parts of the table that it needs are loaded, or it cannot be read.
     pub(super) fn end_patch_load(&mut self, branch: u64, number: usize) {
         let Some(layer) =
             self.patches.stacks.get_mut(&branch).and_then(|it| it.layers.get_mut(number))
@@ -343,7 +343,7 @@ impl Map {
         }
     }
 
-    /// Writes go on in a stack that cannot be merged.
+    /// Cancels the fold or merge of a stack that cannot be loaded. The stack still accepts writes.
     pub(super) fn give_up_stack(&mut self, branch: u64) {
         self.patches.due.remove(&branch);
     }
@@ -402,7 +402,7 @@ impl Map {
         }
     }
 
-    /// Does what is due, or starts loading what that needs.
+    /// Folds or merges a stack if that is due, or starts loading what it needs.
     pub(super) fn continue_stack(&mut self, branch: u64) {
         let Some(&due) = self.patches.due.get(&branch) else { return };
         let first = branch * BRANCH_PAGES;

@@ -11,11 +11,11 @@ use crate::checkpoint::{BRANCH_LEAVES, Dead, Prepared, Root, Stream};
 use crate::extent::Leaf;
 use crate::table::{Part, encode_tally};
 
-/// What the map had when a checkpoint was begun, as far as it is not encoded yet.
+/// The state of the map at the start of a checkpoint, as far as it is not encoded yet.
 #[derive(Debug)]
 pub(super) struct Preparation {
     pub(super) leaves: BTreeMap<u64, Arc<Leaf>>,
-    /// Each with whether a tally is enough.
+    /// The changed parts of the table, each with whether storing its tally is enough.
     parts: BTreeMap<u32, (Part, bool)>,
     patches: BTreeMap<u64, Vec<Layer>>,
     branches: BTreeSet<u64>,

@@ -10,7 +10,7 @@ use super::Map;
 use crate::checkpoint::{INodeStore, LoadError};
 use crate::extent::{LEAF_PAGES, Run, StoredRun};
 
-/// Clones share it. After a load has failed, every call fails.
+/// A read-only map that clones share. After a load has failed, every call fails.
 #[derive(Clone)]
 pub(crate) struct SharedMap(Arc<Shared>);
 
@@ -89,7 +89,7 @@ impl SharedMap {
         }
         for (name, place) in map.take_loads() {
             let shared = Arc::clone(&self.0);
-            // Others may wait for it when the caller is gone.
+            // The load has its own task, as other callers may wait for it after this one is cancelled.
             tokio::spawn(async move {
                 let bytes = shared.inodes.object(place).await;
                 let mut map = shared.map.lock();

@@ -34,7 +34,7 @@ pub(super) struct Locked {
 }
 
 impl Locked {
-    /// That of a writer without a journal. `before`: the volume before it was locked.
+    /// The lock of a writer without a journal. `before` is the volume before it was locked.
     fn new(session: SessionId, epoch: Epoch, before: &Metadata) -> Self {
         let is_first_writer = before.epoch == Epoch(0);
         Self { session, epoch, journal: None, whole_since: Epoch(0), is_first_writer }
@@ -81,11 +81,11 @@ async fn lock_again(
             return Err(OpenError::Outdated { name: now.name });
         }
         if !is_complete {
-            // The clients of this process have had their errors.
+            // The clients of this process already got errors, so only another holder must be told of the loss.
             if journal.holder() != options.holder {
                 journal.note_loss();
             }
-            // The volume gets the journal's ID with the lock. So what is outdated must be gone before.
+            // Taking the lock gives the volume the journal's ID, so outdated entries must be discarded first.
             let had_writes = journal.restart(new_writer(), options.holder);
             warn_of_loss(&now, had_writes);
         }
@@ -108,7 +108,7 @@ async fn lock_again(
                 journal.shared_in = options.is_shared.then_some(epoch);
                 let whole_since = match (is_whole, now.windows.is_empty()) {
                     (true, _) => Epoch(0),
-                    // The last writer has closed it, and needs no journal.
+                    // The last writer has closed the volume, and needs no journal.
                     (false, true) => now.epoch,
                     (false, false) => epoch,
                 };

@@ -8,7 +8,7 @@ use super::{Batch, Overlay};
 use crate::compression::{Compressor, FRAMES_PER_STEP};
 use crate::record::{FRAME_PAGES, Frame, PAGE, max_header};
 
-/// What is left of a block.
+/// The free space of a block.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Room {
     pub(crate) block_size: u32,
@@ -47,8 +47,8 @@ impl Overlay {
         self.queued_pages
     }
 
-    /// Notes a frame of the queued pages from this serial number on. No zeroing and no new stamp may be between them. Frames must not overlap,
-    /// so the pages before it are no longer tried.
+    /// Adds a frame of the queued pages from this serial number on. No zeroing and no new stamp may be between them.
+    /// Frames must not overlap, so the pages before it are no longer tried.
     pub(crate) fn add_frame(&mut self, serial: u64, frame: Frame) {
         self.tried_pages = self.tried_pages.max(serial + frame.pages as u64);
         self.frames.insert(serial, frame);
@@ -76,7 +76,7 @@ impl Overlay {
         }
     }
 
-    /// The pages for the next attempt, after the serial number of the first.
+    /// The serial number of the first page for the next compression attempt, and the pages.
     fn take_untried(&mut self, is_final: bool) -> Option<(u64, Vec<Bytes>)> {
         let mut first = self.tried_pages.max(self.taken_pages);
         let start = self.queue.partition_point(|it| it.serial_end() <= first);

@@ -7,14 +7,14 @@ use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::record::{Header, PAGE, decode_header};
 
-/// Fewer runs are read one by one, and so are those with more pages.
+/// From `RUNS_MIN` runs on, reads are batched. Runs of more than `PAGES_MAX` pages are read separately.
 const RUNS_MIN: usize = 8;
 const PAGES_MAX: u32 = 8;
 /// This many compressed pages are in several records, which are likely to be neighbours.
 const COMPRESSED_PAGES_MIN: u32 = 16;
-/// Decompressing this many takes about a millisecond.
+/// Records that are decompressed between two yields, which takes about a millisecond.
 const RECORDS_PER_STEP: usize = 16;
-/// To read this many bytes in vain costs about as much as another range.
+/// Ranges up to this far apart are merged: reading the gap costs about as much as another range.
 const GAP_MAX: u32 = PAGE;
 
 pub(super) fn is_worth(runs: &[StoredRun]) -> bool {
@@ -22,7 +22,7 @@ pub(super) fn is_worth(runs: &[StoredRun]) -> bool {
     runs.len() >= RUNS_MIN || compressed.sum::<u32>() >= COMPRESSED_PAGES_MIN
 }
 
-/// The result of `open` for each run that was read intact. It may end early.
+/// The result of `open` for each run that was read intact. The list may be shorter than `runs`.
 pub(super) async fn read<T>(
     cluster: &Cluster,
     runs: &[StoredRun],
@@ -77,7 +77,7 @@ pub(super) async fn read<T>(
     found
 }
 
-/// Sorted ranges that cover these.
+/// Sorts the ranges, and merges those that are close.
 fn joined(mut ranges: Vec<(BlockRef, ByteRange)>) -> Vec<(BlockRef, ByteRange)> {
     ranges.sort_unstable_by_key(|(block, range)| (*block, range.offset));
     ranges.dedup_by(|(block, next), (last_block, last)| {

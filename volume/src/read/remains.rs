@@ -1,4 +1,4 @@
-//! Reads what is left of blocks without an intact copy. Most pages of a damaged copy are sound.
+//! Reads what is left of blocks without an intact copy. Most pages of a damaged copy are intact.
 
 use torus_blockstore::{BlockRef, PoolError};
 

@@ -7,10 +7,10 @@ use super::{CRC, FIXED, PAGE, UNIT, decode_header, header_crc, resembles_record}
 
 /// The offset of the header's size.
 const UNITS: usize = 6;
-/// That of CRC-32 (IEEE), with its bits reversed.
+/// The CRC-32 (IEEE) polynomial, with its bits reversed.
 const POLYNOMIAL: u32 = 0xedb8_8320;
 
-/// Whether `bytes`, which are at `offset` of `block`, start with an unreadable record that one other byte would make
+/// Whether `bytes`, which are at `offset` of `block`, start with an invalid record that changing one byte would make
 /// valid. By chance, that also holds for one in 4,000 records with a single torn page.
 pub(crate) fn has_one_wrong_byte(bytes: &[u8], block: BlockRef, epoch: Epoch, offset: u32) -> bool {
     if bytes.len() < UNIT as usize || !resembles_record(bytes, block, epoch, offset) {
@@ -25,14 +25,14 @@ pub(crate) fn has_one_wrong_byte(bytes: &[u8], block: BlockRef, epoch: Epoch, of
         .map(|(page, crc)| (page, crc32fast::hash(page) ^ crc))
         .filter(|(_, difference)| *difference != 0);
     let (Some((page, difference)), None) = (wrong.next(), wrong.next()) else { return false };
-    // A tear over unused space changes only one byte if the sector was to have no other.
+    // A torn write over unused space leaves a sector of zeros, which is one byte off if it had one nonzero byte.
     let is_written =
         |at: usize| page[at - at % UNIT as usize..][..UNIT as usize].iter().any(|byte| *byte != 0);
     wrong_byte(page.len(), difference).is_some_and(|(at, _)| is_written(at))
 }
 
 fn is_header_one_byte_off(bytes: &[u8], block: BlockRef, offset: u32) -> bool {
-    // The checksum cannot locate a byte of itself, nor one of the size that it covers.
+    // The checksum cannot locate a wrong byte in itself or in the size field, so all values of these are tried.
     let fields = [UNITS, UNITS + 1].into_iter().chain(CRC..FIXED);
     let guesses = fields.flat_map(|at| (1..=u8::MAX).map(move |bits| (at, bits)));
     let length = usize::from(u16_at(bytes, UNITS)) * UNIT as usize;
@@ -47,7 +47,7 @@ fn is_header_one_byte_off(bytes: &[u8], block: BlockRef, offset: u32) -> bool {
     })
 }
 
-/// The byte among `length`, and its bits, whose change gives their CRC-32 this `difference`.
+/// Finds the position among `length` bytes, and the flipped bits, that change their CRC-32 by `difference`.
 ///
 /// A CRC is linear. So the difference is what the register holds after only the changed bits and the zeros behind them
 /// have passed through it. This runs the register backwards until only those bits are left.

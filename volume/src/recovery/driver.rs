@@ -100,7 +100,7 @@ enum Asked {
 /// The best copy of a block.
 struct Found {
     block: BlockRef,
-    /// Its fenced peers. If there are none: those that have a part of it.
+    /// The fenced peers of the block or, if there are none, the peers that have a part of it.
     peers: Vec<PeerId>,
     bytes: Bytes,
     records: Records,
@@ -160,7 +160,7 @@ impl Recovery<'_> {
         for log_block in log_blocks(&self.volume.windows, position.inode, position.block) {
             located.push(self.locate(log_block).await?);
         }
-        // Speed must not cost the second copy.
+        // Skipping a slow peer must not leave a block with a single copy.
         let must_wait = self.cluster.view.read().healing.slow_peers == Some(SlowPeers::Wait);
         self.pace.set_patient(must_wait || self.cluster.min_replicas() < 2);
         self.fence(&located).await?;
@@ -387,8 +387,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// The peers that may have a complete copy of a block that none of `copies` is. It must exist, unless
-    /// peers were given up or have gone back in time.
+    /// The peers to wait for when none of `copies` is complete. A complete copy must exist, unless peers were given up
+    /// or have gone back in time.
     async fn late_holders(
         &self,
         located: &Located,
@@ -465,7 +465,8 @@ impl Recovery<'_> {
         now.ok().flatten().is_some_and(|(_, volume)| volume.may_cut_log_in(&block))
     }
 
-    /// The census reads no sealed copy that its peer takes for sound, so it would not show why the recovery waits.
+    /// Reports damaged sealed copies. The census does not read copies that their peers consider intact, so it would not
+    /// show why the recovery waits.
     fn report_damage(&self, block: BlockRef, copies: &Copies) {
         for (peer, copy) in copies {
             if copy.as_ref().is_some_and(|it| it.state.seal().is_some() && is_damaged(block, it)) {
@@ -474,7 +475,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Lets the log end as peers have it that have gone back in time. Maintenance must not: the newer disks may still return.
+    /// Accepts the end of the log from peers that have gone back in time. Maintenance must not, as the newer disks may
+    /// return.
     fn accept_past(&self) -> Result<(), OpenError> {
         if self.is_maintenance {
             return Err(OpenError::WentBack { name: self.volume.name.clone() });
@@ -486,8 +488,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// The peers that may have forgotten writes to a block. `None` if the metadata does not answer. A peer shows its copies
-    /// only after the metadata knows that, so this must be asked after them.
+    /// The peers that may have forgotten writes to a block. `None` if the metadata does not answer. A peer serves its
+    /// copies only once the metadata knows whether it went back in time, so call this after fetching them.
     async fn forgetful(&self, located: &Located) -> Option<Vec<PeerId>> {
         let window = &self.volume.windows[located.log_block.window];
         let mut peers = self.cluster.view.service().peers().await.ok()?;

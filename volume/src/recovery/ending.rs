@@ -43,7 +43,7 @@ pub(super) fn is_damaged(block: BlockRef, copy: &BlockCopy) -> bool {
 /// do not continue the log. No flush has covered them, because it would also have covered what is missing before.
 fn shows_end(block: BlockRef, epoch: Epoch, copy: &BlockCopy, length: u32) -> bool {
     let end = end_of_records(block, copy, length);
-    // Behind a flaw of its own, the records of this copy may well continue the log.
+    // If this copy has a flaw before `length`, its later records may still continue the log.
     if end > length && end_of_records(block, copy, 0) < length {
         return false;
     }

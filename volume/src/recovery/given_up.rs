@@ -24,16 +24,16 @@ pub(super) const ROUNDS: u32 = 5;
 /// The peers according to the metadata.
 #[derive(Debug, Default)]
 pub(super) struct Registered {
-    /// Those that store blocks.
+    /// The peers that store blocks.
     pub(super) storing: BTreeSet<PeerId>,
-    /// Those that a window of the volume may name, and that are not registered any more.
+    /// The peers that a window of the volume may name, and that are no longer registered.
     pub(super) given_up: BTreeSet<PeerId>,
-    /// Whether one may have forgotten a part of the volume's log.
+    /// Whether any peer may have forgotten a part of the volume's log.
     pub(super) has_forgetful: bool,
 }
 
 impl Registered {
-    /// Whether nothing can be expected from these peers of a block.
+    /// Whether all these peers of a block were given up.
     pub(super) fn has_given_up(&self, peers: &[PeerId]) -> bool {
         !peers.is_empty() && peers.iter().all(|peer| self.given_up.contains(peer))
     }
@@ -52,11 +52,11 @@ impl Registered {
             let Some(mut members) = members(Some(ring)).await else { return Self::default() };
             named.append(&mut members);
         }
-        // After the rings: whoever is in one of them was registered before.
+        // Read after the rings: every member of a ring was registered before the ring was made.
         let Ok(peers) = cluster.view.service().peers().await else {
             return Self::default();
         };
-        // Nobody in the present ring can be given up.
+        // A member of the current ring cannot be given up.
         let Some(mut kept) = members(None).await else { return Self::default() };
         kept.extend(peers.iter().map(|peer| peer.id));
         let storing = peers.iter().filter(|peer| peer.stores_blocks()).map(|peer| peer.id);

@@ -18,7 +18,7 @@ pub struct LogNeeds {
     pub blocks: BTreeSet<BlockRef>,
     /// The peers of the blocks that may still be written. One of each set must answer.
     pub peers: BTreeSet<Vec<PeerId>>,
-    /// Those blocks, each with its peers. Some of them may be complete, and others do not exist.
+    /// The blocks that may still be written, each with its peers. Some may be complete, and others may not exist.
     pub open: BTreeMap<BlockRef, Vec<PeerId>>,
 }
 
@@ -57,9 +57,9 @@ pub async fn log_needs(services: &Services, volume: &Volume) -> Result<LogNeeds,
 
 /// The peers that a recovery would wait for, because the copies on the others leave the end of the log in doubt.
 ///
-/// `open` are those of the [open blocks](LogNeeds::open) that no peer is known to have sealed and intact, each with its
-/// peers that were not given up. It reads them from those that `answer` until the log ends. One that cannot read its copy
-/// is awaited like one that is down.
+/// `open` has the [open blocks](LogNeeds::open) that no peer is known to have sealed and intact, each with its peers
+/// that were not given up. They are read up to the end of the log, from the peers for which `answers` is true. A peer
+/// that cannot read its copy is awaited like one that is down.
 ///
 /// # Errors
 /// One of these peers does not answer, or none of them can read a block whose other peers are down.

@@ -14,7 +14,7 @@ use torus_blockstore::PeerId;
 /// An answer is late after this long, and after this many times as long as others take.
 const PATIENCE: Duration = Duration::from_secs(1);
 const LATE_FACTOR: u32 = 4;
-/// Peers that answer within this time take turns.
+/// Requests rotate among the peers that answer within this time.
 const QUICK: Duration = Duration::from_millis(100);
 
 #[derive(Default)]

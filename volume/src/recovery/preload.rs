@@ -11,7 +11,7 @@ use crate::cluster::Services;
 use crate::map::Map;
 
 pub(crate) struct Preload {
-    /// As it was at the start.
+    /// The volume's metadata when the preload started.
     pub(crate) volume: Volume,
     /// The pool finds only the blocks of volumes in the view.
     _followed: Followed,
@@ -40,7 +40,7 @@ impl Preload {
         Ok(Self { volume, _followed: followed, task })
     }
 
-    /// `None` if the head has moved meanwhile, or after an error.
+    /// The preloaded map. `None` if the head has moved meanwhile, or after an error.
     pub(super) async fn map_of(mut self, head: &Head) -> Option<Map> {
         self.volume.head.filter(|it| it == head)?;
         self.task.join_next().await?.ok()?.ok()

@@ -24,7 +24,7 @@ pub(super) fn keepers(
     found
 }
 
-/// The blocks that a sweep looks at, apart from those of forwardings: each entry has those between two snapshots.
+/// The blocks that a sweep examines, apart from those of forwardings. Each entry is a range between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Scope(Vec<(Option<Moment>, Option<Moment>)>);
 

@@ -72,13 +72,13 @@ pub(crate) fn encode_tally(part: &Part) -> Vec<u8> {
     part.slots.iter().flat_map(|slot| slot.live.to_le_bytes()).chain(encode_saved(part)).collect()
 }
 
-/// Empty if nothing is saved.
+/// Encodes the bytes that compression saves in each block. Empty if it saves nothing.
 fn encode_saved(part: &Part) -> Vec<u8> {
     let count = if part.saved.iter().any(|it| *it > 0) { part.slots.len() as u32 } else { 0 };
     (0..count).flat_map(|number| part.saved(number).to_le_bytes()).collect()
 }
 
-/// The blocks of a stored part, but the retired ones. `None` if the bytes are not valid.
+/// The blocks of a stored part, except the retired ones. `None` if the bytes are not valid.
 pub(crate) fn blocks_of_part(
     bytes: &[u8],
     tally: Option<&[u8]>,

@@ -7,7 +7,7 @@ use crate::moment::KeptLog;
 const PARTS_PER_SEARCH: u32 = 64;
 
 impl BlockTable {
-    /// From now on, these blocks do not die. Begins the search for those that were kept until now.
+    /// Sets the log whose blocks never count as dead. Starts the search for blocks that are no longer kept.
     pub(crate) fn keep_log(&mut self, kept: KeptLog) {
         if std::mem::replace(&mut self.kept, kept) == kept {
             return;
@@ -17,8 +17,8 @@ impl BlockTable {
         self.find_expired();
     }
 
-    /// Searches a few more parts. Sweeps do not wait for that, but they find only blocks before the head. Later ones are
-    /// freed by the checkpoint that their death makes due.
+    /// Searches a few more parts for blocks that are no longer kept. Sweeps do not wait for this, but find only blocks
+    /// before the head. Later ones are marked dead here, which triggers the checkpoint that frees them.
     pub(crate) fn find_expired(&mut self) {
         for _ in 0..self.unsearched.1.min(PARTS_PER_SEARCH) {
             let part = self.unsearched.0 % self.part_count();
@@ -30,7 +30,7 @@ impl BlockTable {
         }
     }
 
-    /// A retired block is not.
+    /// Whether the history keeps this block. A retired block is never kept.
     pub(super) fn is_kept(&self, number: u32) -> bool {
         self.kept.from.is_some() && self.get(number).is_some_and(|it| self.kept.has(it.block))
     }

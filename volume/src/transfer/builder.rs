@@ -33,7 +33,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// `epoch` is the one that the caller has begun with a fence.
+    /// Opens a builder. `epoch` is the epoch that the caller has started by fencing the volume.
     pub async fn open(
         services: &Services,
         id: VolumeId,
@@ -143,7 +143,7 @@ impl Builder {
         sweep_now(&self.packer.cluster, &volume).await.map(drop)
     }
 
-    /// `None` for a block that cannot be read now. It stays then.
+    /// Reads the live pages of a block. `None` if it cannot be read now; then the block is kept.
     async fn live_pages(&mut self, number: u32) -> Result<Option<Vec<StoredPage>>, Error> {
         let Some(Entry { block, seal: Some(seal), saved, .. }) = self.packer.map.table.get(number)
         else {

@@ -16,7 +16,7 @@ use crate::record::{
     encode_header, header_length, max_header,
 };
 
-/// Joins pages that follow each other.
+/// Merges consecutive pages into ranges.
 pub fn page_ranges(pages: &[u64]) -> impl Iterator<Item = Range<u64>> + '_ {
     pages.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..run[0] + run.len() as u64)
 }
@@ -78,12 +78,12 @@ impl BlockLayout {
         self.0.last().map_or(0, |last| last.data + last.pages.len() as u32 * PAGE)
     }
 
-    /// The extents of each record, after the position of its first page.
+    /// The position of the first page of each record, and its extents.
     pub(super) fn records(&self) -> impl Iterator<Item = (Position, Vec<RecordExtent>)> {
         self.0.iter().map(|it| (Position::plain(it.header, it.data), it.extents()))
     }
 
-    /// The bytes of the block. [`Error::Misfit`] unless each page comes to lie where the layout has it.
+    /// Encodes the block. [`Error::Misfit`] unless each page ends up at its position in the layout.
     pub(super) fn encode(&self, block: BlockRef, mut pages: &[StoredPage]) -> Result<Bytes, Error> {
         let is_whole = pages.iter().all(|page| page.data.len() == PAGE as usize);
         if !is_whole || !self.pages().eq(pages.iter().map(|page| page.number)) {

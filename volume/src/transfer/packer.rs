@@ -20,7 +20,7 @@ use crate::record::{RecordExtent, StoredPage};
 /// Blocks that are stored at the same time.
 const STORES: usize = 8;
 
-/// It must not be used after an error.
+/// Packs pages into blocks. It must not be used after an error.
 pub(crate) struct Packer {
     /// Its identity has the generation of the blocks.
     pub(crate) cluster: Cluster,
@@ -29,7 +29,7 @@ pub(crate) struct Packer {
     pub(crate) is_encrypted: bool,
     /// Pages that are in no block yet.
     pub(crate) pending: Vec<StoredPage>,
-    /// Set for good once a page was compressed where it came from: its copy must not take more space than it frees.
+    /// Set permanently once any page was compressed in its source, as its copy must not take more space than it frees.
     pub(crate) compresses: bool,
     partial: Option<PartialBlock>,
 }
@@ -67,7 +67,7 @@ impl Packer {
         BlockRef { volume, kind: BlockKind::Data, inode, index }
     }
 
-    /// Each record comes with the position of its first page.
+    /// Adds a block and its records to the map. Each record comes with the position of its first page.
     fn add_block(
         &mut self,
         block: BlockRef,
@@ -82,7 +82,7 @@ impl Packer {
         self.map.table.sealed(number, Seal { length, crc: 0 });
     }
 
-    /// Without `all`, the last block waits for more pages.
+    /// Stores the pending pages. Without `all`, the last block waits for more pages.
     pub(crate) async fn store_pending(&mut self, all: bool) -> Result<(), Error> {
         if self.compresses {
             let blocks = self.pack_compressed(all).await;

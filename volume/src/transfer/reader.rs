@@ -17,7 +17,7 @@ use crate::{Change, Error, OpenError, Options, Services, Volume, changes};
 pub struct StoredReader {
     /// Only its map is used.
     snapshot: Volume,
-    /// It has the epoch of repairs, which can add copies, but replace none.
+    /// Uses the repair epoch, which can add copies but cannot replace any.
     cluster: Cluster,
     is_encrypted: bool,
 }
@@ -47,7 +47,7 @@ impl StoredReader {
         Ok((offset < self.snapshot.size()).then_some(offset / u64::from(PAGE)))
     }
 
-    /// What has changed in a range since `base`. Without one, its data.
+    /// The changes in a range since `base`. Without a base, all its data.
     pub async fn changes(
         &self,
         base: Option<&Self>,
@@ -93,7 +93,7 @@ impl StoredReader {
         blocks.map(layout).collect()
     }
 
-    /// Stores one of them durably. That can be repeated.
+    /// Stores a reserved block durably. Idempotent.
     pub async fn fill(
         &self,
         block: BlockRef,
@@ -109,7 +109,7 @@ impl StoredReader {
         self.cluster.pool.read(block, first, Vec::new()).await.is_ok()
     }
 
-    /// Lets the snapshot be deleted.
+    /// Closes the snapshot, which releases its pin.
     pub async fn close(&self) -> Result<(), Error> {
         self.snapshot.close().await
     }

@@ -14,7 +14,7 @@ use crate::record::{FRAME_PAGES, Frame, Place, RecordExtent};
 pub(super) struct PartialBlock {
     block: BlockRef,
     bytes: BytesMut,
-    /// Each with the position of its first page.
+    /// The records, each with the position of its first page.
     records: Vec<(Position, Vec<RecordExtent>)>,
 }
 
