@@ -8,24 +8,24 @@ use crate::roll::Roll;
 use crate::tally::Tally;
 use crate::verdict::{Verdict, judge};
 
-/// A census, with the blocks behind it.
+/// A census, and the sets of blocks that it was derived from.
 #[derive(Debug, Default)]
 pub struct Count {
     pub census: Census,
     /// The blocks that no peer has intact.
     pub lost: BlockBits,
-    /// Those that only peers may have which are down, or leave.
+    /// The blocks that cannot be read without peers that are down or leaving.
     pub waiting: BlockBits,
-    /// Whether the writes since the last checkpoint are not all there.
+    /// Whether some writes since the last checkpoint are lost.
     pub(crate) is_log_broken: bool,
-    /// Whether some blocks are not in their places, so that the result may soon be another.
+    /// Whether some blocks are not where the ring places them, so that the result may change soon.
     pub(crate) is_moving: bool,
     /// How many blocks the volume needs.
     pub(crate) blocks: u64,
 }
 
 impl Count {
-    /// Only the flaws of the blocks count that are still `needed`.
+    /// Builds the census from a tally. Flawed blocks that are no longer `needed` are ignored.
     pub(crate) fn new(roll: &Roll, volume: &Volume, tally: Tally, needed: &BlockBits) -> Self {
         let planned = planned(roll, volume);
         let census = Census {
@@ -46,7 +46,7 @@ impl Count {
         let nowhere = flawed.iter().filter(|(standing, _)| standing.is_nowhere);
         let nowhere: BlockBits = nowhere.flat_map(|(_, blocks)| blocks.iter()).collect();
         let known = volume.census().cloned().unwrap_or_default();
-        // After a restore of the metadata, a forwarding that is still to be found may have replaced them.
+        // After a restore of the metadata, a forwarding that is not recovered yet may have replaced the missing blocks.
         let is_sure = roll.is_complete() && volume.compaction.lost_after.is_none();
         let (lost, remains) =
             if is_sure { (nowhere.digest(), tally.remains) } else { (known.lost, known.remains) };
@@ -54,7 +54,7 @@ impl Count {
         let has_remains = volume.trashed.is_some() || remains.iter().all(|peer| roll.counts(*peer));
         // Before level 10, no loss is recorded.
         let may_have_loss = volume.findings.as_ref().is_none_or(|it| it.loss.is_some());
-        // Most pages of a damaged copy are sound, so the volume waits for the last one.
+        // Most pages of a damaged copy are intact, so a block is not lost while a peer with such a copy is down.
         let is_lost = |gap| is_known && (has_remains || gap == Gap::IntactCopy && may_have_loss);
         if !nowhere.is_empty() {
             (count.census.lost, count.census.remains) = (lost, remains);
@@ -70,7 +70,7 @@ impl Count {
         count
     }
 
-    /// The verdict on the volume by this census, in the situation of its roll.
+    /// Judges the volume by this census and the cluster state of `roll`.
     pub fn verdict(&self, roll: &Roll, volume: &Volume) -> Verdict {
         let findings = Findings {
             census: self.census.clone(),
@@ -83,14 +83,14 @@ impl Count {
 
     /// Adds the peers of a block of the log that may still be written. A recovery needs one of them.
     pub(crate) fn add_log_end(&mut self, roll: &Roll, volume: &Volume, peers: &[PeerId]) {
-        // Nobody waits for a peer that was given up.
+        // A recovery does not wait for a peer that was given up.
         let registered = peers.iter().filter_map(|peer| roll.situation.peer(*peer));
         let (up, down): (Vec<_>, Vec<_>) = registered.partition(|peer| roll.serves_logs(peer.id));
         let reliable = up.iter().filter(|peer| !peer.is_behind_with(volume)).map(|peer| peer.id);
         let margin = roll.situation.machines.margin_of(reliable.collect(), 1);
         self.census.margin = self.census.margin.weakest(margin.unwrap_or_default());
         self.census.is_log_exposed |= up.len() + down.len() < peers.len();
-        // Peers that have gone back in time show the end only all together.
+        // Peers that have gone back in time prove where the log ends only if all peers of the block answer.
         if !down.is_empty() {
             let gap = if margin.is_some() { Gap::Copies } else { Gap::LastWrites };
             self.add_gap(gap, margin, down.iter().map(|peer| peer.id).collect());
@@ -101,7 +101,7 @@ impl Count {
         let census = &mut self.census;
         census.gap = census.gap.max(Some(gap));
         census.margin = census.margin.weakest(margin.unwrap_or_default());
-        // A peer that is marked as away has no places, but still has its blocks.
+        // The ring places no blocks on a peer that is marked as away, but that peer still stores its copies.
         if awaited.is_empty() && gap.is_outage() {
             census.awaited.extend(&census.silent);
         }

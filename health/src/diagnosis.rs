@@ -1,7 +1,7 @@
 //! Names the disks, hosts and paths that are sick. Pure.
 //!
-//! Daemons time their own disks and probe the paths between hosts. Clients only know which peer holds them up, so their
-//! complaints are put down to what the daemons have found. If the disk is quick, it is the network.
+//! Daemons time their own disks and probe the paths between hosts. Clients only know which peer delays them, so their
+//! complaints are attributed to the faults that the daemons have found. If the disk is fast, the network is the cause.
 
 #[cfg(test)]
 mod tests;
@@ -14,19 +14,19 @@ use torus_metadata_core::{Passage, Path, Peer, Symptoms};
 /// A disk is slow if it takes this many times as long as others of its class, and at least this long.
 const SLOW_FACTOR: u64 = 5;
 const SLOW_SYNC_MICROS: u64 = 20_000;
-/// The reads of an idle disk may come from its own cache, so this is more than a short queue of seeks takes.
+/// Reads of an idle disk may be served from its cache, so this threshold exceeds the time of a short queue of seeks.
 const SLOW_READ_MICROS: u64 = 100_000;
-/// What ends sooner may be a restart.
+/// Shorter faults are ignored, because a restart can cause them.
 const LASTING_MS: u64 = 10_000;
-/// By then, a slow disk has shown in its own times.
+/// How long a complaint must last to be reported. By then, a slow disk shows in its own latencies.
 const UNEXPLAINED_MS: u64 = 35_000;
 
-/// A peer, with the times of its disk in microseconds. 0: not known.
+/// A peer and the latencies of its disk in microseconds; 0 if unknown.
 #[derive(Clone, Copy, Debug)]
 pub struct Patient<'a> {
     pub peer: &'a Peer,
     pub recent_sync_micros: u64,
-    /// These two leave out hiccups, and the time that much data explains.
+    /// The sync and read latencies, without brief spikes and without the time that large transfers explain.
     pub sync_micros: u64,
     pub read_micros: u64,
 }
@@ -41,9 +41,9 @@ pub struct Diagnosis {
 pub enum Ailment {
     SlowSyncs(SlowDisk),
     SlowReads(SlowDisk),
-    /// Clients avoid it, and its recent syncs explain that, although its disk is sound now.
+    /// Clients avoid the peer because its recent syncs were slow, although its disk is healthy now.
     Busy,
-    /// The clients of these volumes have this complaint, which nothing else explains.
+    /// The clients of these volumes complain about the peer, and no other fault explains it.
     Shunned(Complaint, BTreeSet<VolumeId>),
 }
 
@@ -62,7 +62,7 @@ pub struct BadPaths {
 }
 
 impl BadPaths {
-    /// Of a single path, either end may be the cause.
+    /// The hosts that may cause the fault. For a single path, these are both ends.
     pub fn suspects(&self) -> impl Iterator<Item = &String> {
         [&self.host].into_iter().chain(self.others.iter().filter(|_| self.others.len() == 1))
     }
@@ -96,7 +96,8 @@ pub fn diagnose(patients: &[Patient<'_>], symptoms: &Symptoms) -> Diagnosis {
     Diagnosis { peers, paths }
 }
 
-/// `time` gives the least and the most that a disk takes. Each is judged by its least, against the most of the others.
+/// Finds the slow disks. `time` returns a lower and an upper bound of a disk's latency. The lower bound of each disk is
+/// compared with the median upper bound of its class.
 fn slow_disks(
     patients: &[Patient<'_>],
     time: fn(&Patient<'_>) -> (u64, u64),
@@ -157,8 +158,8 @@ pub fn bad_paths<'a>(
     found
 }
 
-/// The peers that find too few copies of their blocks. Those on a host that reaches no other see only their own. One
-/// that clients do without still has blocks that the others have deleted.
+/// The peers whose counts of copies are too low. Peers on an isolated host see only the copies of that host. A peer
+/// that clients avoid still has blocks that the others have deleted.
 pub fn miscounting(peers: &[Peer], symptoms: &Symptoms) -> BTreeSet<PeerId> {
     let is_cut_off = |prober: &&Peer| {
         let paths = || symptoms.paths.iter().filter(|(from, _)| *from == prober.id);
@@ -168,7 +169,7 @@ pub fn miscounting(peers: &[Peer], symptoms: &Symptoms) -> BTreeSet<PeerId> {
     let cut_off = peers.iter().filter(|it| hosts.contains(it.host())).map(|it| it.id);
     let avoided =
         peers.iter().filter(|peer| symptoms.complaints.iter().any(|it| it.peer == peer.id));
-    // Otherwise the clients are more likely to be sick.
+    // If clients avoid several hosts, the fault is more likely on the side of the clients.
     let is_one_host = BTreeSet::from_iter(avoided.clone().map(Peer::host)).len() == 1;
     cut_off.chain(avoided.filter(|_| is_one_host).map(|it| it.id)).collect()
 }

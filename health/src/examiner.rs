@@ -21,7 +21,7 @@ use crate::roll::{Answer, Roll};
 use crate::situation::Situation;
 use crate::tally::Tally;
 
-/// How often a table is read that its writer frees meanwhile.
+/// The most attempts at a census. One fails if the writer frees a block table while it is being read.
 const ATTEMPTS: usize = 4;
 
 pub struct Examiner {
@@ -34,7 +34,7 @@ pub struct Examiner {
 #[derive(Clone, Debug)]
 pub struct Family {
     pub(crate) volumes: Vec<Volume>,
-    /// The blocks that its restore or import has yet to store. By default, any of its blocks may be among them.
+    /// The blocks that a restore or import has yet to store. `None`: any block that it has reserved may be missing.
     pub unfilled: Option<Range<BlockRef>>,
 }
 
@@ -43,7 +43,7 @@ impl Family {
         &self.volumes[0]
     }
 
-    /// Equal values need the same blocks.
+    /// A key for comparing families: if their keys are equal, they need the same blocks.
     pub(crate) fn content(&self) -> impl PartialEq {
         let heads = (&self.volume().head, &self.volume().windows);
         (
@@ -88,7 +88,7 @@ impl Examiner {
         Self { services: Services { pool, meta, groups: Groups::default(), view }, path, options }
     }
 
-    /// Asks the peers that have a session whether they take part.
+    /// Polls the peers that have a session. Those that answer take part in the census.
     pub fn call_roll(&self) -> BoxFuture<'_, Result<Roll, Error>> {
         Box::pin(async move {
             let Services { meta, view, .. } = &self.services;
@@ -96,7 +96,8 @@ impl Examiner {
             let asked =
                 view.wait_for(|known| known.revision().and(Situation::of_view(known))).await.up;
             let mut answers = Answer::of_all(&*self.path, asked.into_iter().collect()).await;
-            // After their answers: the metadata knows whether a peer has gone back in time once that has checked its store.
+            // Read after the answers: the metadata knows that a peer has gone back in time only once the peer has
+            // checked its store.
             let mut peers = meta.peers().await?;
             peers.retain(|peer| peer.stores_blocks());
             answers.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
@@ -117,7 +118,7 @@ impl Examiner {
         })
     }
 
-    /// As the view has it. `None` if the volume was deleted for good.
+    /// The volume and its ancestors, from the view. `None` if the volume was permanently deleted.
     pub fn family(&self, id: VolumeId) -> Option<Family> {
         let known = self.services.view.read();
         let find = |id| known.volume(id, Volume::clone);
@@ -154,7 +155,7 @@ impl Examiner {
             let log = if volume.lock.is_some() { LostLog::Unmapped } else { LostLog::Cut };
             let (blocks, log) = (count.lost.len(), count.is_log_broken.then_some(log));
             if census.lost != 0 && (count.lost.is_empty() || !roll.is_complete()) {
-                // What can be read of them is known only while all peers answer.
+                // Which pages of the lost blocks are readable can be determined only while all peers answer.
                 let mut loss = volume.loss().cloned();
                 if log.is_some() {
                     loss.get_or_insert_default().log = log;
@@ -207,7 +208,7 @@ impl Examiner {
             if !self.refresh(family).await? {
                 return Ok(None);
             }
-            // Nothing is to come from a fill that was cancelled meanwhile, and only the peers know how far it got.
+            // A fill that was cancelled meanwhile stores no more blocks, and only the peers know how far it got.
             if family.volume().is_incomplete && !before.volume().is_incomplete {
                 return self.count(roll, family).await;
             }
@@ -215,7 +216,7 @@ impl Examiner {
                 (needs, log) = self.needs(roll, family).await?;
                 is_cut &= before.volume().head == family.volume().head;
             }
-            // A fill that has ended meanwhile had not stored them when the peers were asked.
+            // A fill that has ended meanwhile may not have stored these blocks yet when the peers were asked.
             let copies = before.volume().copies(roll.placer.ring()) as usize;
             let may_be_stored =
                 |awaited: &[_]| before.unfilled.is_none() && awaited.len() >= copies;
@@ -240,7 +241,8 @@ impl Examiner {
         Ok(Some(count))
     }
 
-    /// The blocks of the log are needed like others once they must be complete, or are known to be damaged.
+    /// What the volume and its log need. A block of the log is counted like other blocks once it must be complete, or
+    /// is known to be damaged.
     async fn needs(&self, roll: &Roll, family: &Family) -> Result<(Needs, LogNeeds), Error> {
         let log = log_needs(&self.services, family.volume()).await?;
         let mut needs = Needs::read(&self.services, family.volume(), &family.volumes[1..]).await;
@@ -260,7 +262,7 @@ impl Examiner {
         for (at, volume) in family.volumes.iter_mut().enumerate() {
             match self.services.meta.volume_by_id(volume.id).await? {
                 Some((_, now)) => *volume = now,
-                // Nothing changes in the trash.
+                // A volume in the trash does not change.
                 None if volume.trashed.is_some() => {}
                 None => match self.services.meta.volumes().await?.volumes.remove(&volume.id) {
                     Some(now) => *volume = now,

@@ -8,8 +8,8 @@ use torus_metadata_core::{Domains, Ring, Volume};
 
 use crate::situation::Situation;
 
-/// Whether the end of the log has fewer copies, or copies on fewer hosts, than it could have now.
-/// That of a peer that has gone back in time does not count.
+/// Whether the end of the log has fewer copies, or copies on fewer hosts, than it could have now. A copy on a peer that
+/// has gone back in time does not count.
 pub(crate) fn is_exposed(situation: &Situation, volume: &Volume) -> bool {
     if situation.peers.iter().any(|peer| peer.is_behind_with(volume)) {
         return true;
@@ -31,7 +31,7 @@ pub(crate) fn is_exposed(situation: &Situation, volume: &Volume) -> bool {
     let possible = copies(&situation.ring, volume.layout(&situation.ring), &unusable);
     let log = volume.windows.iter().filter(|window| window.inode == head.position.inode);
     let log: Vec<_> = log.collect();
-    // When a log moves, what is before becomes complete blocks.
+    // When the log moves to other peers, all earlier blocks are sealed.
     let start = log.iter().rposition(|window| window.after.is_some()).unwrap_or(0);
     let rings = || situation.former_rings.iter().chain([&situation.ring]);
     log[start..].iter().any(|window| {

@@ -26,7 +26,7 @@ impl LogEnd<'_> {
     pub(crate) async fn add_to(&self, count: &mut Count) -> Result<(), Error> {
         let Self { roll, volume, needs } = *self;
         needs.peers.iter().for_each(|peers| count.add_log_end(roll, volume, peers));
-        // A recovery looks for such a block on all peers, also behind one that is not sealed.
+        // A recovery searches all peers for a block whose own peers were removed, even if it follows an unsealed block.
         if !count.census.silent.is_empty() && self.ends_on_removed_peers(|_| true).await? {
             count.add_gap(Gap::LastWrites, None, Vec::new());
         }
@@ -41,7 +41,7 @@ impl LogEnd<'_> {
         Ok(())
     }
 
-    /// Adds the peers that a recovery would wait for, because the others cannot show that the log ends where they have it.
+    /// Adds the peers that a recovery would wait for, because the copies on the others do not prove where the log ends.
     pub(crate) async fn add_doubt(
         &self,
         services: &Services,
@@ -74,7 +74,7 @@ impl LogEnd<'_> {
         let awaited = awaited.await.map_err(|_| Error::Silence)?;
         if !awaited.is_empty() {
             count.add_gap(Gap::LastWrites, None, awaited);
-            // No cut replaces the fence that each open block needs, or a block that must be complete.
+            // Cutting the log does not help if an open block cannot be fenced, or if a complete block is unavailable.
             let is_out_of_reach = |peers: &Vec<PeerId>| {
                 peers.iter().any(is_silent) && !peers.iter().any(|peer| roll.serves_logs(*peer))
             };
@@ -87,7 +87,8 @@ impl LogEnd<'_> {
         Ok(())
     }
 
-    /// The log goes on after each block with a part that `leads_on`.
+    /// Whether the log ends in a block whose peers were all removed. It continues past each block that has a part for
+    /// which `leads_on` is true.
     async fn ends_on_removed_peers(&self, leads_on: fn(&Part) -> bool) -> Result<bool, Error> {
         let Self { roll, volume, needs } = *self;
         let are_removed =

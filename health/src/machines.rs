@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use torus_blockstore::{ErasureCode, PeerId, Piece};
 use torus_metadata_core::{Margin, Peer, machines, spare_domains};
 
-/// A copy or a piece, and who has it.
+/// A part of a block (a copy or a piece), and the peer that stores it.
 pub(crate) type Held = (PeerId, Option<Piece>);
 
-/// The number of the machine of each peer. A cluster that is on one machine as a whole is judged by its addresses.
+/// Maps each peer to a machine number. If the whole cluster runs on one machine, peers are grouped by address.
 #[derive(Clone, Debug)]
 pub(crate) struct Machines(BTreeMap<PeerId, usize>);
 
@@ -29,14 +29,14 @@ impl Machines {
         groups.into_values().collect()
     }
 
-    /// That of a block with these parts. `None` if they are too few to read it.
+    /// The margin of a block with these parts. `None` if they are too few to read it.
     pub(crate) fn margin(&self, parts: &[Held]) -> Option<Margin> {
         let of_code = |code: ErasureCode| self.margin_of(holders(parts, code), code.data());
         let coded = ErasureCode::ALL.into_iter().filter_map(of_code).max();
         self.margin_of(copies(parts), 1).max(coded)
     }
 
-    /// That of something that needs so many of the parts of these peers.
+    /// The margin of data that requires `needed` parts. `peers` has one entry for each part.
     pub(crate) fn margin_of(&self, mut peers: Vec<PeerId>, needed: usize) -> Option<Margin> {
         peers.len().checked_sub(needed)?;
         peers.sort_unstable();
@@ -45,7 +45,7 @@ impl Machines {
         Some(Margin { hosts: spare_domains(hosts, needed), disks: spare_domains(disks, needed) })
     }
 
-    /// What is surely left of a margin without these peers. `None` if they may have had the last copy.
+    /// A lower bound of the margin that remains without these peers. `None` if they may have had the last copy.
     pub(crate) fn without(&self, margin: Margin, peers: &[PeerId]) -> Option<Margin> {
         let hosts = margin.hosts.checked_sub(self.group(peers.iter().copied()).len());
         let disks = margin.disks.checked_sub(peers.len()).max(hosts)?;
@@ -57,7 +57,7 @@ pub(crate) fn copies(parts: &[Held]) -> Vec<PeerId> {
     parts.iter().filter(|(_, piece)| piece.is_none()).map(|(peer, _)| *peer).collect()
 }
 
-/// One peer for each piece of a code that exists.
+/// One peer for each stored piece of this code.
 pub(crate) fn holders(parts: &[Held], code: ErasureCode) -> Vec<PeerId> {
     code.pieces().filter_map(|piece| Some(parts.iter().find(|it| it.1 == Some(piece))?.0)).collect()
 }

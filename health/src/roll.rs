@@ -22,22 +22,22 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most blocks in one request for parts.
 const AT_ONCE: usize = 128;
 
-/// The result of a roll call.
+/// The result of polling the peers for a census.
 pub struct Roll {
     pub(crate) path: Arc<dyn Peers>,
     pub(crate) revision: Revision,
     pub situation: Situation,
     pub(crate) placer: Placer,
     pub(crate) answers: BTreeMap<PeerId, Answer>,
-    /// What they have does not count, but can be read.
+    /// The peers that are assumed to be down. Their blocks do not count, but can still be read.
     pub(crate) leaving: BTreeSet<PeerId>,
-    /// The blocks that the clones of each volume share and that were counted, with the result.
+    /// For each parent volume, the blocks shared by its clones that were already counted, and their tally.
     pub(crate) shared: Mutex<BTreeMap<VolumeId, (BlockBits, Tally)>>,
 }
 
 pub(crate) struct Answer {
     pub(crate) status: Status,
-    /// The blocks of which it has a part that it could not repair. `None`: there are some, but it does not say which.
+    /// The blocks of which the peer has a part that it could not repair. `None`: it has some, but does not list them.
     pub(crate) damage: Option<BlockBits>,
 }
 
@@ -63,7 +63,7 @@ impl Answer {
     }
 }
 
-/// `None` from a peer before level 10.
+/// The damaged blocks of a peer. `None` if it does not list them, which peers before level 10 cannot.
 async fn damage_of(path: &dyn Peers, peer: PeerId) -> Option<BlockBits> {
     let (mut blocks, mut after) = (BlockBits::default(), None);
     loop {
@@ -78,7 +78,7 @@ async fn damage_of(path: &dyn Peers, peer: PeerId) -> Option<BlockBits> {
 }
 
 impl Roll {
-    /// For a cluster in which these peers are down.
+    /// The same poll for a cluster in which these peers are down.
     #[must_use]
     pub fn without(mut self, peers: &[PeerId]) -> Self {
         self.leaving.extend(peers);
@@ -97,7 +97,7 @@ impl Roll {
         self.answers.contains_key(&peer) && !self.leaving.contains(&peer)
     }
 
-    /// Whether it counts, and would answer a recovery.
+    /// Whether the peer counts, and would answer the requests of a recovery.
     pub(crate) fn serves_logs(&self, peer: PeerId) -> bool {
         self.counts(peer) && !self.answers[&peer].status.is_unchecked
     }
@@ -106,7 +106,7 @@ impl Roll {
         self.situation.peers.iter().map(|peer| peer.id).filter(|it| !self.counts(*it)).collect()
     }
 
-    /// Only then is a block that nobody shows lost.
+    /// Whether all peers have answered. Only then is a block lost if none of them has it.
     pub(crate) fn is_complete(&self) -> bool {
         self.situation.peers.iter().all(|peer| self.answers.contains_key(&peer.id))
     }
@@ -149,7 +149,7 @@ impl Roll {
         self.ask(questions.into_iter()).await
     }
 
-    /// Has the peer read its part now.
+    /// Makes the peer read and verify its part now.
     pub(crate) async fn is_intact(&self, part: Part) -> Result<bool, Error> {
         let states = self.states(part.peer, &[part.name], true).await?;
         Ok(matches!(states[..], [Some(BlockState::Sealed(_))]))

@@ -10,22 +10,22 @@ use crate::machines::Machines;
 #[derive(Clone, Debug)]
 pub struct Situation {
     pub ring: Ring,
-    /// Those that have placed the end of a volume's log.
+    /// The older rings that have placed the end of some volume's log.
     pub former_rings: Vec<Ring>,
     pub(crate) peers: Vec<Peer>,
-    /// The peers that work for the others.
+    /// The peers that are up and serve requests.
     pub up: BTreeSet<PeerId>,
-    /// Those of them that may have died just now.
+    /// The peers in `up` that may have just failed.
     pub doubtful: BTreeSet<PeerId>,
     pub full: BTreeSet<PeerId>,
-    /// How many more hosts the metadata can spare. `None` without a majority.
+    /// How many more hosts may fail before the metadata loses its majority. `None` if it has none.
     pub spare_votes: Option<usize>,
-    /// Whether all this is only what one peer has last heard.
+    /// Whether this state is only the last that one peer knows, and may be outdated.
     pub is_stale: bool,
     /// The volumes whose restore or import fails.
     pub failing_fills: BTreeSet<VolumeId>,
     pub(crate) machines: Machines,
-    /// Copies may share the only host.
+    /// Whether the ring has only one host. Then copies may share it.
     is_one_host: bool,
 }
 
@@ -38,28 +38,28 @@ pub enum Shortage {
     Hosts { copies: usize, found: usize },
 }
 
-/// What the peers can do for the volumes with some settings.
+/// The resources that the peers offer to volumes with the same settings.
 #[derive(Debug)]
 pub(crate) struct Capacity {
     /// The members that these settings admit.
     pub(crate) members: BTreeSet<PeerId>,
     pub(crate) shortages: Vec<Shortage>,
-    /// How far apart new copies are now, and must at least be.
+    /// The spread that new copies get now, and the minimum that writes require.
     pub(crate) found: Spread,
     pub(crate) needed: Spread,
-    /// The members without which they are less far apart.
+    /// The members that are down, if that reduces the spread.
     pub(crate) missed: Vec<PeerId>,
     pub(crate) is_full: bool,
     /// How many hosts may fail while writes go on.
     pub(crate) spare_hosts: usize,
 }
 
-/// Thousands of volumes have only a few different settings.
+/// A cache of capacities. Thousands of volumes have only a few different settings.
 #[derive(Default)]
 pub(crate) struct Capacities(BTreeMap<(Vec<Layout>, Option<Coding>), Capacity>);
 
 impl Situation {
-    /// As the metadata knows it.
+    /// The state of the cluster according to the metadata.
     pub fn new(ring: Ring, peers: Vec<Peer>) -> Self {
         let those =
             |holds: fn(&&Peer) -> bool| peers.iter().filter(holds).map(|it| it.id).collect();
@@ -89,7 +89,7 @@ impl Situation {
         ))
     }
 
-    /// How many hosts these peers can lose, whichever they are, while `needed` of them are up.
+    /// How many arbitrary hosts of these peers may fail and still leave `needed` of the peers up.
     pub fn spare_hosts(&self, mut peers: Vec<PeerId>, needed: usize) -> Option<usize> {
         peers.retain(|peer| self.up.contains(peer));
         self.machines.margin_of(peers, needed).map(|margin| margin.hosts)
@@ -116,7 +116,7 @@ impl Situation {
         if found == domains.spread(&all, copies) {
             missed.clear();
         }
-        // As writers compute it. Whether anything fits does not depend on how much room there is.
+        // The same computation as in writers. Only whether a peer has room matters here, not how much.
         let is_full = |peers: &[PeerId]| {
             let room = |peer: &PeerId| (*peer, u64::from(!self.full.contains(peer)));
             domains.usable(&peers.iter().map(room).collect::<Vec<_>>(), copies) == 0
@@ -129,7 +129,7 @@ impl Situation {
         let without_best = (0..hosts.len()).rev().map(|left| hosts[..left].concat());
         let mut spare_hosts = without_best.take_while(can_write).count();
         if up.iter().any(|peer| self.full.contains(peer)) {
-            // Then the host with the most room need not be the one that is missed most.
+            // With full peers, the worst host to lose is not necessarily the one with the most room.
             let without = |at: usize| [hosts[..at].concat(), hosts[at + 1..].concat()].concat();
             spare_hosts =
                 spare_hosts.min((0..hosts.len()).all(|at| can_write(&without(at))).into());

@@ -1,5 +1,5 @@
-//! Finds out how safe each of some complete blocks is. It asks the peers where the ring places a block, and all others
-//! only if something is missing there.
+//! Determines the redundancy of complete blocks. It asks the peers where the ring places a block, and all others only
+//! if something is missing there.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::tally::{Standing, Tally};
 
 const BATCH: usize = 1024;
 
-/// A block and where it belongs. A cold one may be in either form.
+/// A block and the peers where it belongs. A cold block may be stored as copies or as pieces.
 struct Placed {
     block: BlockRef,
     copies: Vec<Held>,
@@ -76,7 +76,7 @@ impl Tally {
         }
     }
 
-    /// Returns whether the block lacks nothing.
+    /// Adds the block to the tally if it has its full redundancy. Returns whether it has.
     fn add_complete(
         &mut self,
         roll: &Roll,
@@ -166,7 +166,7 @@ impl Placed {
     }
 }
 
-/// The parts of a block that count, and are not in doubt.
+/// The sealed parts of a block that are on peers that count, and are not suspected of damage.
 fn sound(roll: &Roll, found: &BTreeMap<BlockRef, Vec<Part>>, block: BlockRef) -> Vec<Held> {
     let parts = found.get(&block).into_iter().flatten();
     held(parts.filter(|it| {

@@ -1,4 +1,4 @@
-//! How safe each of some complete blocks is, as the [survey](crate::survey) has found.
+//! The redundancy of a set of complete blocks, as the [survey](crate::survey) has found it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +8,12 @@ use torus_volume::BlockBits;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
-    /// The blocks that lack something. There are few different ways to do so.
+    /// The blocks without full redundancy, grouped by their condition. There are only a few distinct conditions.
     pub(crate) flawed: BTreeMap<Standing, BlockBits>,
-    /// That of the least safe of the others.
+    /// The lowest margin of the blocks that are not flawed.
     pub(crate) margin: Option<Margin>,
     pub(crate) holders: BTreeSet<PeerId>,
-    /// The peers with parts of the blocks that are nowhere intact.
+    /// The peers that store parts of blocks that no peer has intact.
     pub(crate) remains: BTreeSet<PeerId>,
     pub(crate) is_moving: bool,
 }
@@ -21,10 +21,10 @@ pub(crate) struct Tally {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Standing {
     pub(crate) gap: Gap,
-    /// `None` if it cannot be read.
+    /// `None` if the block cannot be read.
     pub(crate) margin: Option<Margin>,
-    /// Whether it cannot be read even with the peers that leave.
+    /// Whether the block is unreadable even with the peers that are leaving.
     pub(crate) is_nowhere: bool,
-    /// Its places that do not count.
+    /// The peers where the block belongs that are down or leaving.
     pub(crate) awaited: Vec<PeerId>,
 }

@@ -11,15 +11,15 @@ use crate::situation::{Capacities, Capacity, Shortage, Situation};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// The worst first. A healthy volume has none.
+    /// Why the volume is not healthy, worst cause first. Empty for a healthy volume.
     pub causes: Vec<Cause>,
     /// When the state began. `None` until a peer has confirmed it.
     pub since_ms: Option<u64>,
     /// The peers whose return would help.
     pub awaited: BTreeSet<PeerId>,
-    /// What its data survives. `None` without a census.
+    /// How many failures the volume's data survives. `None` without a census.
     pub margin: Option<Margin>,
-    /// How many more hosts may fail, whichever they are, while it can be opened and written.
+    /// How many more arbitrary hosts may fail while the volume can still be opened and written.
     pub spare_hosts: usize,
 }
 
@@ -29,32 +29,32 @@ pub enum Cause {
     Loss,
     /// The metadata has no majority.
     NoMajority,
-    /// Too few peers or hosts are up for its writes.
+    /// Too few peers or hosts are up to accept writes.
     TooFewUp {
         class: Option<DiskClass>,
         found: Spread,
         needed: Spread,
     },
     Gap(Gap),
-    /// The peers that are up cannot show that they have the whole log. It comes before [`Gap::LastWrites`].
+    /// The peers that are up cannot prove that they have the whole log. Listed before [`Gap::LastWrites`].
     EndInDoubt,
-    /// More peers have failed since the census than its least safe block can spare.
+    /// More peers have failed since the census than the lowest margin of the blocks allows.
     PastMargin,
-    /// Its client gets no answers, and nothing else explains that.
+    /// The client's requests get no answers, and no other cause explains it.
     Stalled,
-    /// Its restore or import fails, and reads of the missing data wait for that.
+    /// The restore or import of the volume is failing, and reads of the missing data wait for it.
     FillFails,
     NoSpace,
     /// Some blocks have only damaged copies, although their needed pages can all be read.
     Unsound,
     Shortage(Shortage),
-    /// The end of its log has fewer copies than the peers could store.
+    /// The end of the log has fewer copies than the peers could store.
     Exposed,
-    /// Its restore or import has not made the map yet.
+    /// The restore or import of the volume has not built the map yet.
     Preparing,
-    /// It is being cloned from a history, or rewound.
+    /// The volume is being cloned from a history, or rewound.
     Replaying,
-    /// It has had no census since the peers last changed.
+    /// No census was taken since the peers last changed.
     Uncounted,
     /// No majority has confirmed the metadata.
     Stale,
@@ -102,7 +102,7 @@ impl Verdict {
         self.causes.iter().map(Cause::state).max().unwrap_or(VolumeState::Healthy)
     }
 
-    /// How many more hosts may fail while it can be opened, read and written. `None` if that is not known.
+    /// How many more hosts may fail while the volume can be opened, read and written. `None` if unknown.
     pub fn may_fail(&self) -> Option<usize> {
         self.margin.map(|margin| margin.hosts.min(self.spare_hosts))
     }
@@ -132,7 +132,7 @@ impl Verdict {
         let Some(census) = volume.census() else { return self.add(has_data, Cause::Uncounted) };
         let is_down =
             |peer: &PeerId| !situation.up.contains(peer) && situation.peer(*peer).is_some();
-        // Any of these may have lost what the census has counted.
+        // Any of these peers may have lost copies since the census.
         let holders = capacity.members.union(&census.strays).copied();
         let holders = holders.filter(|peer| has_data && !census.silent.contains(peer));
         let unsure: Vec<_> =
@@ -156,7 +156,7 @@ impl Verdict {
         self.add(census.is_log_exposed && !volume.windows.is_empty(), Cause::Exposed);
         self.add(!failed.is_empty(), Cause::Gap(Gap::Copies));
         self.awaited.extend(awaited.into_iter().chain(failed));
-        // Another ring may have taken copies away.
+        // A change of the ring may have removed copies.
         let margin = situation
             .machines
             .without(census.margin, &unsure)
@@ -194,7 +194,7 @@ impl Cause {
         }
     }
 
-    /// Whether it makes requests wait or fail that have nothing to do with lost data.
+    /// Whether this cause makes requests wait or fail even if they touch no lost data.
     pub fn stops_work(&self) -> bool {
         matches!(self.state(), VolumeState::Full | VolumeState::Unavailable)
     }

@@ -37,7 +37,7 @@ pub fn tend_states<'a>(
     join(workers.drive(taker), workers.drive(reporter)).map(drop).boxed_local()
 }
 
-/// A census may take minutes, and a full store must not wait for that.
+/// Reports the state of the store. It is a separate worker, so that a full store is reported during a long census.
 struct Reporter<'a> {
     services: &'a Services,
     peer: PeerId,
@@ -73,7 +73,7 @@ struct CensusTaker<'a> {
     examiner: &'a Examiner,
     peer: PeerId,
     agenda: Agenda,
-    /// If the last run has left work, the next one continues with its roll.
+    /// The poll of the last run, if that run has left work. The next run reuses it.
     left: Option<(Round, Roll)>,
 }
 
@@ -97,7 +97,7 @@ impl Worker for CensusTaker<'_> {
         let Some(round) = round? else { return Ok(()) };
         let roll = left.filter(|it| it.0 == round && !self.agenda.has_news()).map(|it| it.1);
         let mut found = Found::new();
-        // Reads wait for a peer that has failed.
+        // Reads would wait for a failed peer, so the census is cancelled when the peers change.
         let has_changed = |known: &Known| (Round::of(known) != round).then_some(());
         tokio::select! {
             biased;
@@ -151,7 +151,7 @@ impl CensusTaker<'_> {
         Ok(None)
     }
 
-    /// A writer may free the map in which the lost ranges are sought. Then the next attempt has a newer one.
+    /// Takes a census, with one retry: a writer may free the map that is being searched for lost ranges.
     async fn count(
         &mut self,
         roll: &Roll,
@@ -202,7 +202,7 @@ impl CensusTaker<'_> {
         self.store(vec![(volume.id, Findings { census, ..former })]).await
     }
 
-    /// Records the findings that are news, and the time of each new state.
+    /// Records the findings that have changed, and the time of each new state.
     async fn record(&self, counted: Found) -> Result<(), Setback> {
         let (view, now_ms) = (&self.examiner.services.view, (self.examiner.options.wall_clock)());
         let Some(situation) = self.situation().await? else { return Ok(()) };
@@ -213,7 +213,7 @@ impl CensusTaker<'_> {
         Ok(())
     }
 
-    /// Waits for the view, as later findings are compared with those that it has.
+    /// Stores findings and waits until the view has them, because later findings are compared with the view.
     async fn store(&self, findings: Vec<(VolumeId, Findings)>) -> Result<(), Error> {
         let Services { meta, view, .. } = &self.examiner.services;
         let applied = meta.execute(Command::RecordFindings(findings)).await?;

@@ -1,6 +1,7 @@
 //! Which volumes of a peer's share need a census, and which findings are worth a log entry. Pure.
 //!
-//! A census is *urgent* when the peers have changed or have found damage. Other ones take a bounded part of the time.
+//! A census is *urgent* when the peers have changed or have found damage. Other censuses are limited to a fraction of
+//! the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,7 +21,7 @@ use crate::roll::Roll;
 use crate::situation::Situation;
 use crate::verdict::{Cause, judge};
 
-/// The longest time between two censuses of a volume that lacks something, and of any other.
+/// The longest interval between two censuses: for an unsettled volume, and for any other.
 const UNSETTLED_PERIOD: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(6 * 3600);
 
@@ -29,12 +30,12 @@ pub(super) type Found = BTreeMap<VolumeId, Findings>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
     Urgent,
-    /// It has lacked something, and that may have changed.
+    /// The last census found something missing, and that may have changed.
     Unsettled,
     Routine,
 }
 
-/// A census holds only while these stay the same: the ring, and the session of each peer.
+/// The ring version and the session of each peer. A census is valid only while these stay the same.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Round(Option<RingVersion>, BTreeMap<PeerId, Option<SessionId>>);
 
@@ -43,13 +44,13 @@ pub(super) struct Agenda {
     entries: BTreeMap<VolumeId, Entry>,
     round: Round,
     revision: Option<Revision>,
-    /// Of the peers' reports, at the last look and at the last roll call.
+    /// A hash of the damage that the peers report: at the last call of `look`, and at the last poll.
     reported_damage: [u64; 2],
-    /// What the last roll call has shown.
+    /// The results of the last poll.
     damage: BTreeMap<(VolumeId, PeerId), BlockBits>,
     answering: BTreeSet<PeerId>,
     progress: Vec<[u64; 5]>,
-    /// Since when some peer with a session has not answered.
+    /// Since when a peer with a session has not been answering.
     short_since: Option<Instant>,
     /// When the next census of each priority may begin.
     rests: BTreeMap<Priority, Instant>,
@@ -93,7 +94,7 @@ impl Round {
 }
 
 impl Agenda {
-    /// Notes what has changed. `None` if there is nothing to do.
+    /// Updates the schedule from the view. Returns `None` if there is nothing to do.
     pub(super) fn look(
         &mut self,
         known: &Known,
@@ -135,12 +136,13 @@ impl Agenda {
                 counted: now,
             };
             if let Some(old) = self.entries.remove(&volume.id) {
-                // Its writer has left out a peer.
+                // The writer has excluded a peer from a window.
                 let is_odd = volume.windows.iter().any(|it| !it.excluded.is_empty());
                 let is_flawed = volume.census().is_some_and(is_unsettled);
                 (new.due, new.counted, new.is_unsettled) =
                     (old.due, old.counted, old.is_unsettled || is_flawed);
-                // The peer that had the volume before may have recorded its census last.
+                // The peer that was responsible for the volume before may have overwritten the census with an older
+                // one.
                 if volume.census().is_some_and(|census| !self.round.is_that_of(census)) {
                     new.raise(Priority::Unsettled);
                 }
@@ -157,7 +159,7 @@ impl Agenda {
         Ok(Some(self.round.clone()))
     }
 
-    /// Whether the last roll call is outdated.
+    /// Whether the last poll is outdated.
     pub(super) fn has_news(&self) -> bool {
         self.short_since.is_some() || self.reported_damage[0] != self.reported_damage[1]
     }
@@ -168,7 +170,7 @@ impl Agenda {
             .any(|it| self.has_news() || it.is_unsettled || self.is_its_turn(it, now))
     }
 
-    /// A peer that has been silent for longer than the session of a dead one lasts. It keeps states unknown.
+    /// A peer that has been silent for longer than a dead peer's session would last. States stay unknown meanwhile.
     pub(super) fn unheard<'a>(&self, roll: &'a Roll, now: Instant) -> Option<&'a Peer> {
         self.short_since.filter(|since| now - *since > Duration::from_secs(30))?;
         roll.situation.peer(*roll.situation.up.difference(&self.answering).next()?)
@@ -234,13 +236,13 @@ impl Agenda {
             Priority::Unsettled => 10,
             Priority::Routine => 100,
         };
-        // Any time beyond that was spent waiting for a peer, which costs nothing.
+        // Any time beyond this limit was spent waiting for a peer, which causes no load.
         let work = (time.end - time.start).min(Duration::from_millis(50 + count.blocks));
         let rest = self.rests.entry(priority).or_insert(time.start);
         *rest = time.start.max(*rest) + work * factor;
     }
 
-    /// Short censuses may run ahead of their rests, so that a small cluster never waits.
+    /// Whether the census may begin. It may do so up to `CREDIT` before the pause ends, so a small cluster never waits.
     fn is_its_turn(&self, entry: &Entry, now: Instant) -> bool {
         const CREDIT: Duration = Duration::from_secs(30);
         entry.due.is_some_and(|it| self.rests.get(&it).is_none_or(|end| *end <= now + CREDIT))
@@ -295,7 +297,7 @@ impl Entry {
     }
 }
 
-/// Whether it may change although the metadata does not.
+/// Whether the result of the census may change without any change of the metadata.
 fn is_unsettled(census: &Census) -> bool {
     census.gap.is_some() || census.is_log_exposed || !census.remains.is_empty()
 }
