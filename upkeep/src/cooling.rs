@@ -10,7 +10,7 @@ use torus_distributor::Keeper;
 use torus_metadata_core::{Command, FeatureLevel, Known, Queries, View, Volume};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// A new mark makes all peers count their blocks. So a large store waits this long for each block before the next one.
+/// The pause between two marks, per stored block. Each new mark makes all peers count their blocks.
 const REST_MICROS: u64 = 20;
 
 pub(crate) struct Cooler {
@@ -20,7 +20,7 @@ pub(crate) struct Cooler {
 }
 
 impl Cooler {
-    /// The volumes whose young data this peer would be better off without. `None` if there are none.
+    /// The volumes for which early cooling would free space on this peer. `None` if there are none.
     fn due(&self, known: &Known) -> Option<Vec<VolumeId>> {
         let ring = known.ring.as_ref().filter(|_| self.keeper.usage().is_nearly_full())?;
         let class = known.peers.as_ref()?.get(&self.this_peer)?.class();

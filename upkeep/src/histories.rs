@@ -1,7 +1,8 @@
-//! Makes histories give way when this peer needs their space.
+//! Shortens histories when this peer needs their space.
 //!
-//! From 80 % on they give up their log, oldest first, and keep their points. From 90 % on they give up the points too,
-//! newest first. So a client that overwrites its volume again and again pushes out its own states before the last good one.
+//! From 80 % usage on, histories drop their log, oldest part first, and keep their points. From 90 % on they drop
+//! points too, newest first. So a client that keeps overwriting its volume evicts its own states before the last good
+//! one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,11 +22,12 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a step may take to free space, before the next one is taken. On a full peer, writes are waiting.
 const FREEING_TIME: Duration = Duration::from_secs(15);
 const FREEING_TIME_WHEN_FULL: Duration = Duration::from_secs(1);
-/// The same before a point goes. Two such steps must end within the ten seconds for which a write waits for space.
+/// The wait before points are dropped on a full peer. Two steps must fit into the ten seconds that a write waits for
+/// space.
 const POINTS_TIME_WHEN_FULL: Duration = Duration::from_secs(3);
-/// The next step for a log comes sooner when this part of the store has been filled since the last one.
+/// A log is shortened again early if this fraction of the store has been filled since the last step.
 const GROWTH_DIVISOR: u64 = 100;
-/// A history keeps its log if it is less than this part of the largest one, and has not given way yet.
+/// A history keeps its log if it is smaller than this fraction of the largest one, and was not shortened yet.
 const SPARED_DIVISOR: u64 = 16;
 
 pub(crate) struct Shortener {
@@ -33,7 +35,7 @@ pub(crate) struct Shortener {
     view: View,
     /// When the last step was taken, and how many blocks were used then.
     last: Option<(Instant, u64)>,
-    /// What was left of the shortened histories at the last look.
+    /// What remained of the shortened histories in the last run.
     left: Vec<Left>,
 }
 
@@ -96,7 +98,7 @@ impl Worker for Shortener {
             self.view.catch_up().await?;
         }
         let usage = self.keeper.usage();
-        // The step of another peer counts too. Otherwise each would halve what the one before has left.
+        // A step of another peer restarts the wait. Otherwise each peer would halve what the previous one has left.
         let left = Vec::from_iter(with_history(&self.view.read()).filter_map(left_of));
         if std::mem::replace(&mut self.left, left) != self.left {
             self.last = Some((Instant::now(), usage.used_blocks));
@@ -109,7 +111,7 @@ impl Worker for Shortener {
         let steps = {
             let known = self.view.read();
             let here = stored_histories(&known, &stored, usage);
-            // What was given up before, and the trash, may be enough.
+            // Earlier steps and purging the trash may free enough space.
             let has_trash = || known.all.iter().any(|all| next_to_purge(all, &stored).is_some());
             let needs_points = || {
                 shortage == Shortage::Severe
@@ -146,7 +148,7 @@ fn largest<'a>(
     volumes.filter(may_free).filter(move |(_, bytes)| *bytes >= most / 2).map(|(volume, _)| volume)
 }
 
-/// Each gives up the older half of a log, or all of it if the shortage is severe.
+/// Commands that each drop the older half of a log, or all of it if the shortage is severe.
 pub(crate) fn log_steps(volumes: &[Measured<'_>], shortage: Shortage) -> Vec<Command> {
     let step = |volume: &Volume| {
         let mut kept = volume.spans();
@@ -159,7 +161,7 @@ pub(crate) fn log_steps(volumes: &[Measured<'_>], shortage: Shortage) -> Vec<Com
         };
         Command::ShortenHistory(volume.id, shortening)
     };
-    // The log of a quiet neighbour would not save the points of the largest history.
+    // Dropping the small log of another volume would not save the points of the largest history.
     let most = volumes.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
     let is_spared =
         |it: &Volume, bytes| !it.is_history_shortened() && bytes < most / SPARED_DIVISOR;
@@ -171,7 +173,8 @@ pub(crate) fn log_steps(volumes: &[Measured<'_>], shortage: Shortage) -> Vec<Com
     largest(with_log, shortage).map(step).collect()
 }
 
-/// Each gives up the newer half of the points, or all but the oldest if writes are waiting. That one goes by itself.
+/// Commands that each drop the newer half of the points, or all but the oldest if writes are waiting. The oldest point
+/// is dropped in a step of its own.
 fn point_steps(volumes: &[Measured<'_>], usage: Usage) -> Vec<Command> {
     let step = |volume: &Volume| {
         let half = volume.points().count() / 2;

@@ -12,9 +12,10 @@ use torus_distributor::{HomePlanner, Peers, Request, Response, Status, Usage};
 use torus_metadata_core::{Answer, Command, Query, Ring, View, Volume};
 
 const INTERVAL: Duration = Duration::from_secs(30);
-/// A short migration, or a restart on another host, moves no data. It is also the time between two moves.
+/// How long a client must stay on a host before the home follows, so that a short migration or a restart on another
+/// host moves no data. It is also the minimum time between two moves.
 const SETTLING: Duration = Duration::from_secs(600);
-/// Blocks that still have to move this long after a change of homes hold up no other.
+/// After this time, blocks that are still moving to a new home no longer delay the next move.
 const PATIENCE: Duration = Duration::from_secs(3 * 3600);
 
 pub(crate) struct Mover {
@@ -31,7 +32,7 @@ impl Mover {
         Self { this_peer, peers, view, wanted_since: BTreeMap::new(), moved_at: None }
     }
 
-    /// The ring and the following volumes, if there are any and this peer looks after them.
+    /// The ring and the following volumes, if there are any and this peer is responsible for them.
     fn work(&self) -> Option<(Arc<Ring>, Vec<Volume>)> {
         let known = self.view.read();
         known.share(self.this_peer).filter(|share| share.is_first())?;
@@ -54,7 +55,7 @@ impl Mover {
         since.is_some() && since.max(self.moved_at).is_some_and(|it| it.elapsed() >= SETTLING)
     }
 
-    /// Those of the members that answer.
+    /// The status of each member that answers.
     async fn statuses(&self, ring: &Ring) -> BTreeMap<PeerId, Status> {
         let status = async |peer| match self.peers.request(peer, Request::Status).await {
             Ok(Response::Status(status)) => Some((peer, status)),
@@ -95,7 +96,8 @@ impl Worker for Mover {
         let usages = statuses.iter().map(|(peer, it)| (*peer, Usage::of(it, global.block_size)));
         let planner = HomePlanner { ring: &ring, usages: usages.collect() };
 
-        // Until the last move has ended, the figures are wrong. Only its own count for a full home, which takes no blocks.
+        // Usage figures are wrong until the last move has ended. A full home takes no blocks, so only its own figures
+        // matter.
         let is_recent = self.moved_at.is_some_and(|at| at.elapsed() < PATIENCE);
         let is_sending = |it: &Status| {
             is_recent && (it.ring < ring.version.0 || it.unchecked_blocks + it.blocks_to_move > 0)

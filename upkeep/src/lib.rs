@@ -1,4 +1,4 @@
-//! The workers with which a peer frees space: in its own store, and in its share of the volumes. One more makes
+//! The workers with which a peer frees space: in its own store, and in its share of the volumes. Another worker builds
 //! volumes from their history.
 
 mod cooling;

@@ -15,9 +15,9 @@ const LEVEL: FeatureLevel = FeatureLevel(7);
 const INTERVAL: Duration = Duration::from_secs(2);
 /// This many blocks are packed at once, with one sync.
 const BATCH: usize = 128;
-/// Deleted pieces free no space until the others are packed, so a store that is nearly full waits only for this many.
+/// The threshold in a nearly full store. It is lower, because deleted pieces free no space until the rest are packed.
 const BATCH_WHEN_FULL: usize = 4;
-/// Fewer wait for this long: the writer of a busy volume deletes its short blocks soon.
+/// How long a smaller batch is delayed: the writer of a busy volume deletes its short blocks soon.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 pub(crate) struct Packer {

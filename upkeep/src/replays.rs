@@ -1,4 +1,4 @@
-//! Makes the volumes of this peer's share that are being cloned from a history, or rewound.
+//! Builds the volumes of this peer's share that are being cloned from a history, or rewound.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use torus_volume::{REPLAY_WORKER, Services, replay};
 
 use crate::volumes::{VolumeHost, subject};
 
-/// How often a peer looks whether a replay has become its own, while there is any.
+/// How often a peer checks whether a pending replay is in its share.
 const INTERVAL: Duration = Duration::from_millis(50);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 
@@ -52,7 +52,7 @@ impl Replayer {
     async fn make(&self, services: &Services, volume: &Volume) -> Result<(), Setback> {
         let (name, options) = (&volume.name, self.0.options());
         services.pool.space_reported().await?;
-        // Whoever has asked for it may no longer be waiting.
+        // A failure is recorded as an incident, because the requester may no longer be waiting.
         if let Some(why) = replay(services, volume, options).await? {
             let message = format!("volume {name} could not be made from the history: {why}");
             tracing::warn!("{message}");
@@ -60,7 +60,7 @@ impl Replayer {
             let incident = Incident { at_ms, kind, subject: name.clone(), message };
             services.meta.execute(Command::RecordIncident(incident)).await?;
         }
-        // The next run must not find the same order.
+        // Updates the view, so that the next run does not repeat this replay.
         Ok(self.0.view().catch_up().await?)
     }
 }

@@ -1,4 +1,4 @@
-//! When a peer is so full that it gives up what users could otherwise get back, and what of the trash goes first.
+//! Decides when a peer is so full that it deletes recoverable data, and which volume in the trash is purged first.
 
 use std::collections::BTreeSet;
 use std::iter::successors;
@@ -9,9 +9,9 @@ use torus_metadata_core::{Parent, SnapshotId, Volume, VolumeList};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shortage {
-    /// At most a fifth of the store is free, or twice its reserve. The logs of histories go, and then the trash.
+    /// At most a fifth of the store is free, or twice its reserve. History logs are dropped, then the trash is purged.
     Mild,
-    /// At most a tenth is free, or one and a half times the reserve. The points of histories go too.
+    /// At most a tenth is free, or one and a half times the reserve. History points are dropped too.
     Severe,
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct Purger {
     /// The snapshots that were [kept for the trash](kept_for_trash) at the last run.
     kept: BTreeSet<(VolumeId, SnapshotId)>,
     swept_at: Instant,
-    /// Whether the last run has waited for that. Then another must follow.
+    /// Whether the last run has waited for a sweep. Then another run must follow.
     awaits_sweep: bool,
 }
 
@@ -83,7 +83,7 @@ impl Worker for Purger {
             self.view.catch_up().await?;
         }
         let kept = self.view.read().all.as_ref().map(kept_for_trash).unwrap_or_default();
-        // The blocks of such a snapshot are freed by a sweep of its volume, which this peer cannot see coming.
+        // The blocks of such a snapshot are freed by a sweep of its volume, whose progress this peer cannot see.
         if !self.kept.is_subset(&kept) {
             self.swept_at = Instant::now() + SWEEP_TIME;
         }
@@ -109,7 +109,7 @@ impl Worker for Purger {
         }
         let next =
             self.view.read().all.as_ref().and_then(|all| next_to_purge(all, &stored).cloned());
-        // Blocks may have been freed since the first look.
+        // Blocks may have been freed since the first check.
         match next.filter(|_| is_short()) {
             Some(volume) => self.purge(volume).await,
             None => Ok(()),

@@ -1,5 +1,5 @@
-//! Looks after the space of volumes: sweeps those without a writer, compacts the blocks of snapshots and of closed volumes, and
-//! counts the space of many snapshots. Each peer does that for its [`Share`].
+//! Manages the space of volumes: sweeps those without a writer, compacts the blocks of snapshots and of closed volumes,
+//! and counts the space of many snapshots. Each peer does that for its [`Share`].
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -23,9 +23,10 @@ use torus_volume::{
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The pauses before work is repeated that has failed, or has missed a peer.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(120));
-/// Work that waits for peers must not hold up other volumes for ever. No pause is longer either.
+/// Limits work that waits for peers, so that it cannot block other volumes. It also caps the pause after a sweep or
+/// compaction.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// Only flushes count as requests of clients. Compactions must keep up with writers that are never quiet.
+/// Only flushes count as client activity, because compactions must keep up with writers that are never idle.
 const PACE: Pace = Pace {
     active_for: Duration::from_millis(500),
     rest_factor: 2,
@@ -34,13 +35,13 @@ const PACE: Pace = Pace {
 
 /// What the upkeep of volumes needs from its peer.
 pub trait VolumeHost {
-    /// It must have all volumes.
+    /// A view that has all volumes.
     fn view(&self) -> &View;
     /// `None` unless the peer stores blocks, and counts as present.
     fn share(&self) -> Option<Share>;
     /// How many syncs the peer has made for writers. Background work is paced by that.
     fn syncs(&self) -> u64;
-    /// Connections to all peers. They end with their last user, so an idle peer has none.
+    /// Connections to all peers. They are closed when the last user drops them, so an idle peer has none.
     fn services(&self) -> Rc<Services>;
     fn options(&self) -> &Options;
     fn block_size(&self) -> u32;
@@ -51,7 +52,7 @@ pub fn subject(name: &str, id: VolumeId) -> String {
     format!("volume {name} (ID {id})")
 }
 
-/// Each has its own worker, so a long compaction holds up no sweep.
+/// A kind of maintenance. Each has its own worker, so a long compaction does not delay sweeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chore {
     Sweep,
@@ -74,9 +75,9 @@ pub(crate) struct ChoreWorker {
 /// What was done for a volume.
 #[derive(Default)]
 struct Done {
-    /// The version that needs nothing more, with whether the volume was closed.
+    /// The content version for which the work is complete, and whether the volume was closed then.
     version: Option<(ContentVersion, bool)>,
-    /// When a later version gets its turn.
+    /// The earliest time at which a later version is processed.
     next: Option<Instant>,
     surveys: Surveys,
 }
@@ -110,7 +111,7 @@ impl ChoreWorker {
                     && matches!(volume.feed, None | Some(Feed::Standby));
                 (is_closed && !volume.is_clean) || has_lost_forwardings(volume)
             }
-            // It would fail on the lost blocks, and would end the compaction by which they are repaired.
+            // A compaction would fail on the lost blocks, and would abort the compaction that repairs them.
             Chore::Compaction if needs_repair(volume) => false,
             Chore::Compaction => {
                 Compactor::applies_to(volume)
@@ -134,7 +135,7 @@ impl ChoreWorker {
             Chore::Sweep => in_time(Box::pin(shared.sweep(services, volume))).await?,
             Chore::Count => in_time(Box::pin(count(services, volume))).await?,
             Chore::Compaction => {
-                // A panic must not leave them half changed.
+                // The surveys are taken out, so that a panic cannot leave them half updated.
                 let mut surveys = take(&mut done.surveys);
                 let compacted =
                     shared.compact(services, volume, &mut surveys, &mut began, must_stop).await;
@@ -189,7 +190,7 @@ impl Chore {
         (volume.content_version(), self == Self::Compaction && volume.closed_head().is_some())
     }
 
-    /// A volume that keeps changing gets only a small part of the time.
+    /// The pause before the work is repeated. It limits the share of time that a constantly changing volume gets.
     fn rest_after(self, took: Duration) -> Duration {
         let (factor, max) = if self == Self::Count { (500, 144 * TIMEOUT) } else { (50, TIMEOUT) };
         max.min(took.min(TIMEOUT) * factor)
@@ -217,7 +218,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Copying is paced on its own, so it moves `began` on.
+    /// Compacts a volume once. Copying has its own pacing, so `began` is reset after it.
     async fn compact(
         &self,
         services: &Services,
@@ -226,7 +227,8 @@ impl Shared {
         began: &mut Instant,
         must_stop: &dyn Fn() -> bool,
     ) -> Result<(), Setback> {
-        // The last attempt has failed, or its peer has died or no longer has this volume.
+        // A compaction is still recorded: it has failed, or its peer has died or is no longer responsible for this
+        // volume.
         let ended = match volume.compaction.running {
             Some(_) => abandon_compaction(services, volume.id).await?,
             None => Some(volume.clone()),
@@ -293,7 +295,8 @@ async fn in_time<T>(work: LocalBoxFuture<'_, Result<T, Setback>>) -> Result<T, S
     timeout(TIMEOUT, work).await.map_err(late)?
 }
 
-/// A full cluster is a problem of its own. A conflict means that the volume has changed, or that older clients use it.
+/// Postpones the work after expected errors. A full cluster is reported separately. A conflict means that the volume
+/// has changed, or that older clients use it.
 fn setback(error: Error) -> Setback {
     match error {
         Error::NoSpace | Error::Refused(Refusal::Conflict) => Setback::Postponed(chain(&error)),
