@@ -171,8 +171,8 @@ pub struct Token {
     pub uses: u32,
 }
 
-/// Credentials that were issued to a user. They contain the same, so daemons need this only to issue,
-/// list and revoke them.
+/// Credentials that were issued to a user. The credentials carry the same data, so daemons need this record only to
+/// issue, list and revoke them.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct IssuedCredentials {
     #[cbor(n(0), with = "torus_blockstore::uuid_bytes")]
@@ -186,7 +186,7 @@ pub struct IssuedCredentials {
     pub expires_ms: u64,
     #[n(4)]
     pub is_revoked: bool,
-    /// Who has signed them last.
+    /// The authority that last signed the credentials.
     #[n(5)]
     pub authority: Option<AuthorityId>,
 }
@@ -218,10 +218,10 @@ pub struct Incident {
     /// Milliseconds since 1970, by the clock of the daemon that has noticed it.
     #[n(0)]
     pub at_ms: u64,
-    /// Such as `peer-lost`.
+    /// The type of the incident, such as `peer-lost`.
     #[n(1)]
     pub kind: String,
-    /// Such as `peer 3`. The last incident of a subject says how it is now.
+    /// What it is about, such as `peer 3`. The last incident of a subject gives its current state.
     #[n(2)]
     pub subject: String,
     #[n(3)]
@@ -249,13 +249,13 @@ pub struct Peer {
     #[n(5)]
     #[cbor(default)]
     pub presence: Presence,
-    /// Where it runs. `None` until it has [said so](crate::Command::DescribePeer).
+    /// Where the peer runs. `None` until it has [reported that](crate::Command::DescribePeer).
     #[n(6)]
     pub site: Option<Site>,
-    /// Its store has once returned with an earlier state, and this was the first ring afterwards. The state machine sets it.
+    /// The first ring version after the peer's store returned with an earlier state. The state machine sets it.
     #[n(7)]
     pub went_back: Option<RingVersion>,
-    /// `None` until it has had something to [report](crate::Command::ReportStore).
+    /// The state of its store. `None` until the first [report](crate::Command::ReportStore).
     #[n(8)]
     pub store: Option<StoreReport>,
 }
@@ -297,16 +297,16 @@ impl Presence {
     }
 }
 
-/// Where a daemon runs, as it reports itself. Only the class affects placement. A text is empty if it is not known.
+/// Where a daemon runs, as it reports itself. Only the class affects placement. Unknown strings are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Site {
-    /// The same for all daemons of a machine, whatever their addresses.
+    /// Identifies the machine. It is the same for all daemons on it, whatever their addresses.
     #[n(0)]
     pub machine: String,
-    /// An absolute path.
+    /// The absolute path of the data directory.
     #[n(1)]
     pub data_dir: String,
-    /// What is mounted there, such as `/dev/sdb1`.
+    /// The device that holds the data directory, such as `/dev/sdb1`.
     #[n(2)]
     pub device: String,
     #[n(3)]
@@ -319,7 +319,7 @@ pub fn host_of(address: &str) -> &str {
 }
 
 impl Peer {
-    /// A peer that registers.
+    /// A newly registered peer.
     pub fn new(id: PeerId, address: String, zone: String, size_blocks: u64) -> Self {
         let presence = Presence::Unknown;
         Self {
@@ -340,7 +340,7 @@ impl Peer {
         host_of(&self.address)
     }
 
-    /// What fails together with it: its host, in its zone if it has one.
+    /// The peer's failure domain: its host, prefixed with its zone if it has one.
     pub fn failure_domain(&self) -> String {
         let host = self.host();
         if self.zone.is_empty() { host.to_owned() } else { format!("{}/{host}", self.zone) }
@@ -356,7 +356,7 @@ impl Peer {
         self.went_back.is_some_and(|ring| window.ring < ring) && !window.excluded.contains(&self.id)
     }
 
-    /// Whether that holds for a window that the volume still has.
+    /// Whether the peer may have forgotten writes to any window that the volume still has.
     pub fn is_behind_with(&self, volume: &Volume) -> bool {
         volume.windows.iter().any(|window| self.may_have_forgotten(window))
     }
@@ -418,15 +418,14 @@ pub struct RingMember {
     pub weight: u64,
     #[n(2)]
     pub zone: String,
-    /// Its blocks have other places until it returns. Then its copies are valid again, so it keeps
-    /// them meanwhile.
+    /// Whether its blocks are placed on other peers until it returns. It keeps its copies, which are valid again then.
     #[n(3)]
     #[cbor(default)]
     pub is_away: bool,
-    /// That of its peer when this version of the ring was made. The state machine sets it.
+    /// The class of the peer when this version of the ring was made. The state machine sets it.
     #[n(4)]
     pub class: Option<DiskClass>,
-    /// `None` unless its weight was ever corrected.
+    /// The size before the correction of the weight. `None` if the weight was never corrected.
     #[n(5)]
     pub size: Option<u64>,
 }
@@ -437,7 +436,7 @@ impl RingMember {
         self.size.unwrap_or(self.weight)
     }
 
-    /// The weight keeps its correction.
+    /// Sets the size, and scales the weight so that its correction is preserved.
     pub fn resize(&mut self, size: u64) {
         let weight =
             (u128::from(self.weight) * u128::from(size)).div_ceil(self.size().max(1).into());
@@ -445,7 +444,7 @@ impl RingMember {
             (weight.try_into().unwrap_or(u64::MAX), self.size.and(Some(size)));
     }
 
-    /// A member that is there.
+    /// A member that is not away.
     pub fn new(peer: PeerId, weight: u64, zone: String) -> Self {
         Self { peer, weight, zone, is_away: false, class: None, size: None }
     }
@@ -463,7 +462,8 @@ pub struct Ring {
     pub replication: u32,
     #[n(3)]
     pub members: Vec<RingMember>,
-    /// Set by the first change from level 10 on that needs it, so that an upgrade moves nothing.
+    /// The rule for splitting copies over zones. From level 10 on, the first ring change that needs it sets it, so that
+    /// an upgrade moves no blocks.
     #[n(4)]
     pub split: Option<Split>,
 }

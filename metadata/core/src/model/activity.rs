@@ -1,8 +1,8 @@
 //! What volumes and stores are doing. Processes report it when they renew their sessions. The leader keeps it in
 //! memory, without a log entry, and the other daemons copy it from there. Pure.
 //!
-//! A report has all that was counted since its volume was opened. So a lost or repeated report changes no sum, and a
-//! new leader can go on from a copy that is some seconds old.
+//! A report has the totals since its volume was opened. So a lost or repeated report changes no sum, and a new leader
+//! can continue from a copy that is some seconds old.
 
 mod counters;
 mod meter;
@@ -24,7 +24,7 @@ const MINUTE_MS: u64 = 60_000;
 const HISTORY: u64 = 60;
 /// A client without a report for this time counts as gone. It reports every 1.3 s.
 const SILENT_MS: u64 = 5000;
-/// The most openings of one volume that are kept apart.
+/// The most openings of one volume that are tracked separately.
 const OPENINGS_MAX: usize = 256;
 
 /// What a process tells the leader.
@@ -34,7 +34,7 @@ pub enum Report {
     Volume(#[n(0)] VolumeId, #[n(1)] Box<Reading>),
     #[n(1)]
     Scrub(#[n(0)] PeerId, #[n(1)] Scrub),
-    /// From feature level 10 on.
+    /// The paths that a peer has probed. Sent from feature level 10 on.
     #[n(2)]
     Paths(#[n(0)] PeerId, #[n(1)] Vec<Path>),
 }
@@ -45,7 +45,7 @@ pub struct Reading {
     /// Random. Identifies one opening of a volume or of one of its snapshots.
     #[n(0)]
     pub opening: u64,
-    /// Time since then.
+    /// Time since the volume was opened.
     #[n(1)]
     pub open_ms: u64,
     #[n(2)]
@@ -53,7 +53,7 @@ pub struct Reading {
     /// Requests without an answer.
     #[n(3)]
     pub queue: u64,
-    /// Of NBD clients.
+    /// The number of NBD connections.
     #[n(4)]
     pub connections: u64,
     /// Stored bytes of one copy that were overwritten or trimmed.
@@ -61,17 +61,17 @@ pub struct Reading {
     pub garbage: u64,
     #[n(6)]
     pub is_closed: bool,
-    /// The peers that the client does without.
+    /// The peers that the client avoids, each with the reason.
     #[n(7)]
     #[cbor(default)]
     pub complaints: Vec<(PeerId, Complaint)>,
-    /// Of the requests without an answer.
+    /// How long the oldest unanswered request has waited.
     #[n(8)]
     #[cbor(default)]
     pub longest_wait_seconds: u64,
 }
 
-/// How far a peer is with verifying its copies. `None`: it is not known.
+/// A peer's progress in verifying its copies. Unknown values are `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Scrub {
     /// Time until the present round ends.
@@ -82,13 +82,13 @@ pub struct Scrub {
     pub ended_ms: Option<u64>,
 }
 
-/// All that was reported.
+/// The sum of all reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Activity {
     /// Changes when counting starts anew, because all voters were restarted at once.
     #[n(0)]
     pub origin: u64,
-    /// Time since then, by monotonic clocks.
+    /// Time since counting started, by monotonic clocks.
     #[n(1)]
     pub clock_ms: u64,
     #[n(2)]
@@ -99,7 +99,7 @@ pub struct Activity {
     #[n(4)]
     #[cbor(default)]
     pub attendance: BTreeMap<PeerId, (u64, u64)>,
-    /// By the peer that has probed them, with the time of its report.
+    /// The paths that each peer has probed, with the time of its report.
     #[n(5)]
     #[cbor(default)]
     pub paths: BTreeMap<PeerId, (u64, Vec<Path>)>,
@@ -112,7 +112,7 @@ pub struct VolumeActivity {
     pub total: Counters,
     #[n(1)]
     openings: BTreeMap<u64, Opening>,
-    /// By the minute of the clock. Idle ones are missing.
+    /// The work in each minute of `clock_ms`. Idle minutes have no entry.
     #[n(2)]
     minutes: BTreeMap<u64, Minute>,
 }
@@ -125,7 +125,7 @@ struct Opening {
     previous: Reading,
     #[n(2)]
     heard_ms: u64,
-    /// Since when it has complained about each peer.
+    /// Since when the client has complained about each peer.
     #[n(3)]
     #[cbor(default)]
     complained_ms: BTreeMap<PeerId, u64>,
@@ -160,7 +160,7 @@ impl Activity {
         }
     }
 
-    /// Forgets what is too old.
+    /// Drops expired reports and minutes.
     pub fn prune(&mut self) {
         let now_ms = self.clock_ms;
         self.attendance.retain(|_, (_, last_ms)| *last_ms + SILENT_MS > now_ms);
@@ -205,8 +205,8 @@ impl Activity {
         (0..HISTORY).rev().map(move |ago| minute(ago).unwrap_or_default())
     }
 
-    /// Raises the totals to those that were shown before. A new leader is behind for a moment, and Prometheus
-    /// takes a counter that falls for one that has started at zero.
+    /// Raises the totals to those that were shown before. A new leader lags briefly, and Prometheus treats a counter
+    /// that decreases as one that was reset to zero.
     pub fn keep_up_with(&mut self, shown: &Self) {
         for (id, volume) in self.volumes.iter_mut().filter(|_| self.origin == shown.origin) {
             if let Some(shown) = shown.volumes.get(id) {
@@ -226,7 +226,7 @@ impl Activity {
 
 impl VolumeActivity {
     fn add(&mut self, reading: Reading, now_ms: u64) {
-        // Of a client that was there long before, nobody knows when it did its work.
+        // If the volume was opened long ago, the work before the first report cannot be assigned to a minute.
         let start = if reading.open_ms > MINUTE_MS { reading.clone() } else { Reading::default() };
         let new = Opening { last: start, ..Opening::default() };
         let opening = self.openings.entry(reading.opening).or_insert(new);

@@ -12,16 +12,16 @@ const DAY_MS: u64 = 24 * 3_600_000;
 /// The classes that an operator has chosen for a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Classes {
-    /// For new data and checkpoints. `None`: any.
+    /// The class for new data and checkpoints. `None`: any class.
     #[n(0)]
     pub class: Option<DiskClass>,
-    /// For old data. `None`: it stays where new data is.
+    /// The class for cold data. `None`: cold data stays on the class of new data.
     #[n(1)]
     pub cold_class: Option<DiskClass>,
-    /// `None`: a week.
+    /// The age at which data becomes cold. `None`: a week.
     #[n(2)]
     pub cold_after_ms: Option<u64>,
-    /// For old data. `None`: it keeps its copies.
+    /// The erasure code for cold data. `None`: cold data stays replicated.
     #[n(3)]
     pub cold_code: Option<ErasureCode>,
 }
@@ -72,7 +72,7 @@ impl Classes {
     }
 }
 
-/// A moment in the life of a volume. The name of a data block says whether it was written before.
+/// A point in a volume's write order. The name of a data block tells whether it was written before the mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Mark {
     /// The generation and the first block of the log that the head did not cover completely.
@@ -84,7 +84,7 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// Whether a data block of the volume was written before it.
+    /// Whether a data block of the volume was written before the mark.
     pub fn covers(&self, block: &BlockRef) -> bool {
         match block.inode.0 & Forwarding::FLAG {
             0 => (block.inode, block.index) < self.log,
@@ -96,7 +96,7 @@ impl Mark {
 /// How far the data of a volume has become cold. Empty unless it has a cold class or a code.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Cooling {
-    /// Data blocks before it are cold.
+    /// Data blocks before this mark are cold.
     #[n(0)]
     pub cold: Option<Mark>,
     /// The next marks with their ages in milliseconds, oldest first. Watches do not report changes of them.
@@ -116,7 +116,7 @@ impl Peer {
 }
 
 impl RingMember {
-    /// Whether it may have a copy of a block with this layout, when it is there.
+    /// Whether the member may store a copy of a block with this layout, regardless of whether it is away.
     pub fn suits(&self, layout: &Layout) -> bool {
         layout.admits(self.class.as_ref()) && layout.only_host().is_none_or(|it| it == self.host())
     }
@@ -163,11 +163,12 @@ impl Ring {
         self.with_all_present().check_code(&coding)
     }
 
-    /// The same for a new volume. A dead disk must not prevent one that can be written: like the other volumes of its class,
-    /// it has fewer copies until the disk is back or replaced.
+    /// Like [`check_classes`](Self::check_classes), for a new volume. A dead disk must not prevent creating a volume
+    /// that can be written: like the other volumes of its class, it has fewer copies until the disk is back or
+    /// replaced.
     ///
     /// # Errors
-    /// The same.
+    /// [`Refusal::ClassTooSmall`] or [`Refusal::CodeTooWide`].
     pub fn check_new_classes(
         &self,
         classes: &Classes,
@@ -176,7 +177,7 @@ impl Ring {
     ) -> Result<(), Refusal> {
         let check = |ring: &Self| ring.check_classes(classes, copies, None);
         let writable = self.present_in(&Layout::on(classes.class.clone(), copies));
-        // Below that level, the log must give the results that older members have got.
+        // Below level 10, applying the Raft log must give the same results as on older members.
         if level < FeatureLevel(10) || !Domains::of(self).suffice(&writable, copies as usize) {
             return check(self);
         }

@@ -49,7 +49,7 @@ impl Coding {
 }
 
 impl Candidates {
-    /// Hosts and zones count in every kind of ring.
+    /// Collects the candidates. Hosts and zones are respected in every kind of ring.
     pub fn new(ring: &Ring, coding: &Coding) -> Self {
         let mut numbers = BTreeMap::new();
         let members = ring.members.iter().enumerate().map(|(index, member)| {
@@ -117,7 +117,7 @@ impl Candidates {
         }
         let (most, width) = (self.load().1 as u128, self.code.width() as u128);
         let most_in_zone = if self.has_spare_zone { self.code.parity() as u128 } else { width };
-        // Whether there is room for so many bytes of each piece.
+        // Whether there is room for `bytes` of each piece.
         let fit = |bytes: u128| {
             let mut zones: BTreeMap<usize, u128> = BTreeMap::new();
             for ((zone, _), disks) in &hosts {
@@ -133,7 +133,7 @@ impl Candidates {
         largest_fitting(u64::MAX, fit).saturating_mul(self.code.data() as u64)
     }
 
-    /// The first member in `order` of those that share least with the ones that are taken.
+    /// The first member in `order` among those that share the fewest failure domains with the `taken` ones.
     fn choose(
         &self,
         taken: &[Option<Candidate>],
@@ -144,7 +144,7 @@ impl Candidates {
         let mut best = None;
         for rank in self.members.iter().flatten().filter_map(rank) {
             best = Some(rank.min(best.unwrap_or(rank)));
-            // None is better, so a large ring need not be searched.
+            // No rank is better, so the rest of a large ring need not be searched.
             if rank == [0; 4] {
                 break;
             }
@@ -170,7 +170,7 @@ impl Candidates {
         (host < self.code.parity()).then_some([is_zone_full.into(), host, zone, rack])
     }
 
-    /// Whether the domains can take all pieces if none has more than may be lost.
+    /// Whether the domains can store all pieces without any of them holding more than may be lost.
     fn suffice(&self, domain: impl Fn(&Candidate) -> Option<usize>) -> bool {
         let pieces = self.sizes(domain).into_values().map(|size| size.min(self.code.parity()));
         pieces.sum::<usize>() >= self.code.width()

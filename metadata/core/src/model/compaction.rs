@@ -9,7 +9,7 @@ use super::{Head, SnapshotId};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum VolumeFormat {
-    /// Any client can use it. The last one may have been from before level 9.
+    /// Any client can use the volume. Its last client may have been from before level 9.
     #[default]
     #[n(0)]
     Old,
@@ -38,7 +38,7 @@ pub struct Compaction {
     pub lost_after: Option<LastKnown>,
 }
 
-/// A volume as a backup of the metadata had it.
+/// The state of a volume in a backup of the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LastKnown {
     /// The backup has all forwardings up to this ID.
@@ -66,7 +66,7 @@ pub struct Forwarding {
     /// Bytes of the block that lists the sources.
     #[n(3)]
     pub length: u32,
-    /// Numbers of blocks.
+    /// The numbers of source and of target blocks.
     #[n(4)]
     pub sources: u64,
     #[n(5)]
@@ -74,11 +74,12 @@ pub struct Forwarding {
 }
 
 impl Forwarding {
-    /// Is set in the INode index of all blocks of a forwarding. So they sort behind the log, and no rule for it applies to them.
+    /// Set in the INode index of all blocks of a forwarding. So they sort after the log, and its rules do not apply to
+    /// them.
     pub const FLAG: u64 = 1 << 63;
-    /// How many INode indexes are reserved for one.
+    /// How many INode indexes are reserved for each forwarding.
     pub const INODES: u64 = 1 << 16;
-    /// The most that a volume can have.
+    /// The most forwardings that a volume can have.
     pub const MAX: usize = 1024;
 
     /// Whether the map of this checkpoint names the targets itself.

@@ -19,7 +19,7 @@ pub struct Domains {
     paths: BTreeMap<PeerId, Vec<usize>>,
     /// The position of the host in a path.
     host_level: usize,
-    /// The number of the host of each member. It is one host also if its members are in different zones.
+    /// The host number of each member. A host counts once even if its members are in different zones.
     hosts: BTreeMap<PeerId, usize>,
     splits_evenly: bool,
 }
@@ -70,7 +70,7 @@ impl Domains {
         }
     }
 
-    /// Removes those of `unwanted` from `peers`, in this order, without which `copies` copies are as far apart.
+    /// Removes each of `unwanted` from `peers`, in order, if that does not reduce the spread of `copies` copies.
     pub fn drop_spare(
         &self,
         peers: &mut Vec<PeerId>,
@@ -81,8 +81,8 @@ impl Domains {
         drop_while_enough(peers, unwanted, |rest| self.spread(rest, copies) == spread);
     }
 
-    /// The least with which a volume of `copies` copies accepts writes: half of them, rounded up, each on another host
-    /// as far as the ring has hosts. So two of three, and one of two.
+    /// The minimum spread with which a volume of `copies` copies accepts writes: half of them, rounded up, on distinct
+    /// hosts as far as the ring has hosts. That is two of three, and one of two.
     pub fn needed(&self, copies: usize) -> Spread {
         let half = copies.div_ceil(2).max(1);
         Spread { hosts: self.all_hosts().min(half), zones: 0, copies: half }
@@ -104,8 +104,8 @@ impl Domains {
             && (0..self.host_level).all(is_wide)
     }
 
-    /// The fewest of `copies` copies that these peers make when space is short. While hosts are down, the others take
-    /// their copies too, but that must not be what fills them.
+    /// How many of `copies` copies these peers store when space is short. While hosts are down, the others store their
+    /// copies too, but these extra copies must not fill them up.
     pub fn copies_when_short(&self, peers: &[PeerId], copies: usize) -> usize {
         let hosts = self.hosts(peers);
         let is_enough = hosts < self.all_hosts() && hosts >= self.needed(copies).copies;
@@ -153,7 +153,8 @@ impl Domains {
     }
 }
 
-/// The machine of each host that has reported one. A peer that is absent may not know of the last boot, so others count first.
+/// The machine of each host that has reported one. Present peers take precedence, as an absent one may have reported
+/// before the last boot.
 pub fn machines<'a>(peers: impl IntoIterator<Item = &'a Peer>) -> BTreeMap<&'a str, &'a str> {
     let mut peers: Vec<&Peer> = peers.into_iter().collect();
     peers.sort_by_key(|peer| matches!(peer.presence, Presence::Present(_)));
@@ -162,12 +163,12 @@ pub fn machines<'a>(peers: impl IntoIterator<Item = &'a Peer>) -> BTreeMap<&'a s
     machines.filter(|(_, machine)| !machine.is_empty()).collect()
 }
 
-/// The fewest of so many voters that can decide.
+/// The quorum of this many voters.
 pub fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// How many domains with these numbers of votes may fail, whichever they are, and leave a `majority`.
+/// How many arbitrary domains may fail and still leave a `majority`. `votes` has the votes of each domain.
 pub fn spare_domains(mut votes: Vec<usize>, majority: usize) -> usize {
     votes.sort_unstable_by_key(|votes| Reverse(*votes));
     (1..=votes.len()).take_while(|&lost| votes[lost..].iter().sum::<usize>() >= majority).count()
@@ -189,9 +190,10 @@ pub(super) fn largest_fitting(mut most: u64, fit: impl Fn(u128) -> bool) -> u64 
 /// The domains at one position of the paths.
 #[derive(Clone, Copy)]
 enum Level {
-    /// There is one for each copy, so none takes a block twice.
+    /// There are at least as many domains as copies, so none stores a block twice.
     Wide,
-    /// Each must take so many copies of all blocks, if as many of its parts have room. Writers avoid the others.
+    /// Each domain must store `share` copies of every block, if that many of its parts have room. Writers avoid full
+    /// parts.
     Narrow { share: usize },
 }
 

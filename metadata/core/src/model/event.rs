@@ -17,7 +17,7 @@ pub enum Event {
     PeerRemoved(#[n(0)] PeerId),
     #[n(3)]
     RingChanged(#[n(0)] Ring),
-    /// Created, or its head, windows, lock or size changed.
+    /// The volume was created, or its head, windows, lock or size changed.
     #[n(4)]
     VolumeChanged(#[n(0)] Volume),
     #[n(5)]

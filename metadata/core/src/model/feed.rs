@@ -8,10 +8,10 @@ use super::history::Replay;
 /// How peers bring data into a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Feed {
-    /// Its map is being made. Nobody can open it.
+    /// The map is being built. The volume cannot be opened.
     #[n(0)]
     Preparing,
-    /// It can be used, but some blocks of this snapshot are not stored yet.
+    /// The volume can be used, but some blocks of this snapshot are not stored yet.
     #[n(1)]
     Filling {
         #[n(0)]
@@ -20,10 +20,10 @@ pub enum Feed {
         #[n(1)]
         wanted: Vec<u64>,
     },
-    /// It follows a volume of another cluster. Only its snapshots can be opened.
+    /// The volume mirrors one in another cluster. Only its snapshots can be opened.
     #[n(2)]
     Standby,
-    /// It is being made from a history. Nobody can open it.
+    /// The volume is being built from a history, and cannot be opened.
     #[n(3)]
     Replaying(#[n(0)] Replay),
 }

@@ -11,14 +11,14 @@ use torus_blockstore::PeerId;
 use super::loss::Loss;
 use super::{LogPosition, Revision, RingVersion};
 
-/// How a volume is; worse states come later. Programs use their names, so these never change.
+/// The state of a volume, ordered from best to worst. Programs rely on the names, so these never change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum VolumeState {
     /// It has all its copies or pieces, on as many hosts as it should.
     #[n(0)]
     Healthy,
-    /// Nothing recent enough is known.
+    /// There is no current information about the volume.
     #[default]
     #[n(1)]
     Unknown,
@@ -28,7 +28,7 @@ pub enum VolumeState {
     /// It can be read, but writes wait or are refused for lack of space.
     #[n(3)]
     Full,
-    /// It cannot be opened, or some of it cannot be read, until something returns.
+    /// It cannot be opened, or some of it cannot be read, until a peer or service returns.
     #[n(4)]
     Unavailable,
     /// Some of its data is lost.
@@ -42,7 +42,7 @@ pub struct Findings {
     pub census: Census,
     #[n(1)]
     pub loss: Option<Loss>,
-    /// The last state that was known, and when it began, in milliseconds since 1970. Readers derive the present one.
+    /// The last known state and when it began, in milliseconds since 1970. Readers derive the current state themselves.
     #[n(2)]
     pub since: Option<(VolumeState, u64)>,
     /// The end of the windows that the log had when an operator cut it. No census changes it.
@@ -53,22 +53,22 @@ pub struct Findings {
 /// The blocks that a volume needs, compared with those that the peers have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Census {
-    /// That of the metadata when it began. It says nothing about a peer with a later session.
+    /// The revision of the metadata when the census began. The census does not cover a peer with a later session.
     #[n(0)]
     pub revision: Revision,
-    /// Any change of where blocks should be gives the ring a new version.
+    /// The version of the ring during the census. Any change of block placement increments it.
     #[n(1)]
     pub ring: RingVersion,
     /// The peers that did not answer.
     #[n(2)]
     pub silent: BTreeSet<PeerId>,
-    /// Those of them that should have what is missing.
+    /// The silent peers that should have the missing parts.
     #[n(3)]
     pub awaited: BTreeSet<PeerId>,
     /// The peers with needed blocks that the volume's own settings would not put there.
     #[n(4)]
     pub strays: BTreeSet<PeerId>,
-    /// That of the least safe block, and at most that of blocks that are still to be written or coded.
+    /// The lowest margin of any block, including blocks that are still to be written or coded.
     #[n(5)]
     pub margin: Margin,
     #[n(6)]
@@ -76,19 +76,19 @@ pub struct Census {
     /// A hash of the names of the blocks that no peer had intact when all last answered. 0 if there are none.
     #[n(7)]
     pub lost: u64,
-    /// The peers with damaged copies or single pieces of those, from which some pages may still be read.
+    /// The peers with damaged copies or single pieces of the lost blocks, from which some pages may still be read.
     #[n(8)]
     pub remains: BTreeSet<PeerId>,
-    /// Whether a peer was given up that had a copy of the end of the log. Only a writer can replace that.
+    /// Whether a peer with a copy of the end of the log was given up. Only a writer can replace that copy.
     #[n(9)]
     pub is_log_exposed: bool,
-    /// Set if the peers that answer have the end of the log, but cannot show that it is complete. It is the end of the
-    /// windows of that log.
+    /// The end of the log's windows, if the peers that answer have the end of the log but cannot prove that it is
+    /// complete.
     #[n(10)]
     pub end_in_doubt: Option<LogPosition>,
 }
 
-/// Data can still be read without so many more hosts, whichever they are, or without so many disks.
+/// How many more arbitrary hosts, or alternatively disks, may fail while the data can still be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Margin {
     #[n(0)]
@@ -97,29 +97,29 @@ pub struct Margin {
     pub disks: usize,
 }
 
-/// What the peers that answer lack; worse gaps come later.
+/// What is missing on the peers that answer, ordered from least to most severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Gap {
-    /// Some copies or pieces, or hosts for them.
+    /// Some copies or pieces are missing, or are on too few hosts.
     #[n(0)]
     Copies,
-    /// A second host for some blocks.
+    /// Some blocks would not survive the loss of one host.
     #[n(1)]
     SecondHost,
-    /// The end of the log. From here on, the volume is unavailable.
+    /// The end of the log is missing. This gap and all later ones make the volume unavailable.
     #[n(2)]
     LastWrites,
-    /// Any copy of some blocks.
+    /// Some blocks have no copy.
     #[n(3)]
     Blocks,
-    /// Enough pieces of some blocks.
+    /// Some coded blocks have too few pieces.
     #[n(4)]
     Pieces,
-    /// An intact copy of blocks of which they have damaged ones.
+    /// Some blocks have only damaged copies.
     #[n(5)]
     IntactCopy,
-    /// A part of a block table.
+    /// A part of a block table is missing.
     #[n(6)]
     List,
 }
@@ -169,7 +169,7 @@ impl fmt::Display for VolumeState {
 }
 
 impl Findings {
-    /// These findings with what remains of the `former` ones.
+    /// Merges these findings with the `former` ones, keeping what a new census must not reset.
     #[must_use]
     pub fn after(self, former: Option<&Self>) -> Self {
         let Some(former) = former else { return Self { cut_before: None, ..self } };

@@ -14,7 +14,7 @@ pub enum BlockForm {
 }
 
 impl BlockForm {
-    /// `None`: any.
+    /// The required disk class. `None`: any class.
     pub fn class(&self) -> Option<&DiskClass> {
         match self {
             Self::Copies(Layout { class, .. }) | Self::Pieces(Coding { class, .. }) => {
@@ -30,7 +30,7 @@ impl BlockForm {
         }
     }
 
-    /// The number of parts of a block, and how many of them are as large as the block.
+    /// The number of parts of a block, and how many of them add up to the size of the block.
     pub fn parts(&self, ring: &Ring) -> (u64, u64) {
         match self {
             Self::Copies(it) => (u64::from(it.copies).min(ring.members.len() as u64).max(1), 1),
@@ -38,7 +38,7 @@ impl BlockForm {
         }
     }
 
-    /// Bytes of blocks that fit into the `rooms` of some peers. Only the members count that are there and have the class.
+    /// Bytes of blocks that fit into the `rooms` of some peers. Members that are away or of another class do not count.
     pub fn usable(&self, ring: &Ring, rooms: &BTreeMap<PeerId, u64>) -> u64 {
         let members = ring.members.iter().filter(|it| !it.is_away && self.admits(it));
         let rooms: Vec<_> =

@@ -25,22 +25,22 @@ pub struct Head {
     /// Bytes of data that `volume` has in blocks of its own; shown in lists of volumes.
     #[n(5)]
     pub used_bytes: u64,
-    /// Its map names no source of the volume's [forwardings](super::Forwarding) up to this one.
+    /// The map refers to no source block of the volume's [forwardings](super::Forwarding) up to this ID.
     #[n(6)]
     pub adopted: Option<INodeIndex>,
-    /// Only if the volume has a [history](super::History).
+    /// The clock at `position`. Set only if the volume has a [history](super::History).
     #[n(7)]
     pub clock: Option<Clock>,
 }
 
-/// The time of a place in the log, and the totals of the log before it. They only grow, and only their differences mean
-/// anything.
+/// The timestamp of a position in the log, and running totals up to it. The totals only grow, and only their
+/// differences are meaningful.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Clock {
     /// The [series](super::History::series) for which the writer has kept the log.
     #[n(0)]
     pub series: u64,
-    /// No write before this place has a later one.
+    /// No write before this position has a later timestamp.
     #[n(1)]
     pub second: u64,
     #[n(2)]

@@ -21,7 +21,7 @@ use torus_blockstore::{Layout, PeerId};
 use crate::model::domains::Domains;
 use crate::model::{FeatureLevel, Presence, Ring, RingKind, RingMember, RingVersion};
 
-/// The hosts that are in maintenance, each with the end of that in milliseconds since 1970.
+/// The hosts that are in maintenance, each with its end time in milliseconds since 1970.
 pub type Maintenance = BTreeMap<String, u64>;
 
 /// When the blocks of absent peers are copied.
@@ -31,7 +31,7 @@ pub struct Healing {
     /// a command.
     #[n(0)]
     pub after_ms: Option<u64>,
-    /// Hosts are stopped on purpose: nothing is copied because of that.
+    /// Whether hosts are being stopped on purpose. Then absences do not cause blocks to be copied.
     #[n(1)]
     pub is_in_maintenance: bool,
     /// How many bytes a second each peer copies to others at most. `None`: as many as it can without
@@ -42,10 +42,11 @@ pub struct Healing {
     /// In a command, 0 removes it. `None` keeps it, as older programs do not know it.
     #[n(3)]
     pub rebuild_rate_min: Option<u64>,
-    /// `None` is the default. In a command it keeps the setting, as older programs do not know it.
+    /// The policy for slow peers; `None` is the default. In a command, `None` keeps the setting, as older programs do
+    /// not know it.
     #[n(4)]
     pub slow_peers: Option<SlowPeers>,
-    /// Whether changes of the ring correct its weights, as they do by default. `None` as above.
+    /// Whether ring changes correct the weights; `None` is the default, true. In a command, `None` keeps the setting.
     #[n(5)]
     pub balance: Option<bool>,
 }
@@ -79,7 +80,7 @@ impl Healing {
         self.balance != Some(false)
     }
 
-    /// Whether the time of an absent peer is over.
+    /// Whether the peer has been absent long enough to be marked as away.
     pub(crate) fn is_overdue(self, presence: Presence) -> bool {
         let absent = presence.absent_ms().zip(self.after_ms);
         !self.is_in_maintenance && absent.is_some_and(|(ms, after)| ms >= after)
@@ -115,21 +116,21 @@ impl Default for Healing {
     }
 }
 
-/// Why the blocks of absent peers are not copied although their time is over.
+/// Why the blocks of absent peers are not copied although the delay has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     /// Half of the peers or more are absent.
     ManyAbsent { absent: usize, members: usize },
     /// Too few peers or failure domains are left for all copies.
     TooFewPlaces { left: usize, needed: usize },
-    /// The same among those of the peer's class.
+    /// Too few peers or failure domains of the peer's class are left for all copies.
     TooFewInClass { left: usize, needed: usize },
 }
 
 /// What the leader does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Nobody's absence has to be counted.
+    /// No absence has to be counted.
     Rest,
     /// Some absences are being counted.
     Wait,
@@ -142,8 +143,8 @@ pub(crate) enum Step {
 /// Absences are counted in this many steps. Each is an entry in the log.
 const STEPS: u32 = 20;
 
-/// The ring in which returned peers have their places again, and others whose time is over are
-/// away. `None` if that is the present ring. `copies` is the largest number of copies of a block.
+/// The next ring: peers that have returned are unmarked, and overdue ones are marked as away. `None` if nothing
+/// changes. `copies` is the largest number of copies of a block.
 pub fn heal(
     ring: &Ring,
     presence: impl Fn(PeerId) -> Presence,
@@ -181,8 +182,8 @@ fn heal_layouts(
     result
 }
 
-/// Why the others cannot replace an absent member, for any of these layouts. Those that cannot heal keep waiting for it
-/// after it was marked.
+/// Why an absent member cannot be replaced. It is enough that one of these layouts can heal; the others keep waiting
+/// for the member after it was marked.
 pub fn obstacle(
     ring: &Ring,
     presence: impl Fn(PeerId) -> Presence,
@@ -224,7 +225,7 @@ pub fn deciding_layouts(
 }
 
 impl Ring {
-    /// Those of the members that are away for which a layout has no substitute.
+    /// The members that are away and cannot be replaced for this layout.
     pub fn irreplaceable(&self, layout: &Layout) -> Vec<PeerId> {
         let (whole, mut replaced) = (self.with_all_present(), Vec::new());
         let away = self.members.iter().filter(|it| it.is_away && it.suits(layout));
@@ -238,7 +239,7 @@ impl Ring {
     }
 }
 
-/// How many peers, hosts or zones are left for a layout, and how many it needs, if these are more.
+/// If too few peers, hosts or zones are left for a layout: how many are left, and how many it needs.
 fn shortfall(
     ring: &Ring,
     is_absent: impl Fn(PeerId) -> bool,
@@ -294,8 +295,8 @@ pub(crate) fn next_step(
     }
 }
 
-/// For how long the peer has been absent, in milliseconds, if that is still counted. `unknown_too`: a
-/// peer that never had a session has died early.
+/// How long the peer has been absent, in milliseconds, if its absence is still being counted. With `unknown_too`, a
+/// peer that never had a session counts as absent.
 pub(crate) fn counts(presence: Presence, healing: Healing, unknown_too: bool) -> Option<u64> {
     let after_ms = healing.after_ms.filter(|_| !healing.is_in_maintenance)?;
     match presence {

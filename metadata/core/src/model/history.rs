@@ -16,10 +16,10 @@ pub struct History {
     /// How far back it reaches.
     #[n(0)]
     pub period_ms: u64,
-    /// Changes whenever the log may have got a gap. Only a head with the same one can become a point.
+    /// Changes whenever the log may have a new gap. Only a head of the same series can become a point.
     #[n(1)]
     pub series: u64,
-    /// The point from which on the log is kept. Each earlier one covers only its own second.
+    /// The first point whose log is kept. Each earlier point covers only its own second.
     #[n(2)]
     pub log_from: Option<SnapshotId>,
     /// The time that leaders have counted since it was turned on. Watches do not report changes of this and the next field.
@@ -28,29 +28,29 @@ pub struct History {
     /// The second of the last count, by the leader's clock.
     #[n(4)]
     pub counted_at: Option<u64>,
-    /// Its age when it last gave way for want of space. That is forgotten after a period.
+    /// The age at which the history was last shortened for lack of space. Cleared after one period.
     #[n(5)]
     pub shortened_at_ms: Option<u64>,
-    /// It has given up its whole log, and begins again after a while.
+    /// Whether the history has dropped its whole log. It resumes after a while.
     #[n(6)]
     pub is_paused: bool,
 }
 
-/// What only the points of a history have. A point is a snapshot that no list shows.
+/// The fields that only the points of a history have. A point is a hidden snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Point {
     /// The [age](History::age_ms) of the history when it was taken.
     #[n(0)]
     pub age_ms: u64,
-    /// The volume kept this content until it was rewound, in this second.
+    /// The second in which the volume was rewound, if it had this content until then.
     #[n(1)]
     pub until: Option<u64>,
 }
 
-/// The order to apply the log between two points to a volume that starts as the first of them.
+/// A request to apply the log between two points to a volume that starts as the first of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Replay {
-    /// Its result goes into the answers of the source.
+    /// The ID under which the result is added to the answers of the source volume.
     #[n(0)]
     pub request: WriterRequestId,
     /// The parent of a clone, or else the volume itself.
@@ -63,12 +63,12 @@ pub struct Replay {
     /// The first second whose writes are left out.
     #[n(4)]
     pub second: u64,
-    /// A clone can be made larger than its source was. In bytes.
+    /// The minimum size in bytes, as a clone can be larger than its source was.
     #[n(5)]
     pub least_size: u64,
 }
 
-/// What a volume goes back to.
+/// The target of a rewind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Past {
     #[n(0)]
@@ -77,7 +77,7 @@ pub enum Past {
     Snapshot(#[n(0)] SnapshotId),
 }
 
-/// What a history gives up when space is short. Each includes those before it.
+/// What a history drops when space is short. Each variant includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Shortening {
     /// The log before this point.

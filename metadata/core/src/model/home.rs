@@ -17,22 +17,22 @@ pub enum HomePolicy {
     Host(#[n(0)] String),
 }
 
-/// The home of a volume that has ever had a [`HomePolicy`].
+/// The home of a volume. Exists once the volume has had a [`HomePolicy`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Home {
     #[n(0)]
     pub follows: bool,
     #[n(1)]
     pub host: Option<String>,
-    /// Blocks that have not moved yet are there.
+    /// The previous home, which has the blocks that have not moved yet.
     #[n(2)]
     pub former: Option<String>,
 }
 
-/// A writer that knows all layouts of level 10.
+/// Where a writer runs. Only writers that know all layouts of level 10 report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct WriterSite {
-    /// Set if the volume should follow it there.
+    /// The writer's host, if the volume's home should follow it there.
     #[n(0)]
     pub host: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! Which home a volume has or wants, and which hosts can be that. Pure.
+//! The current and the wanted home of a volume, and which hosts qualify as one. Pure.
 
 use torus_blockstore::{INodeIndex, Layout};
 
@@ -42,7 +42,7 @@ impl Volume {
         self.layouts(ring).filter(is_needed).try_for_each(|it| ring.check_host(host, &it))
     }
 
-    /// A volume that begins to follow stays where it is until its client is known.
+    /// Sets the policy. A volume that starts to follow its client keeps its home until the client's host is known.
     pub(crate) fn set_home_policy(&mut self, policy: HomePolicy) {
         if policy == self.home_policy() {
             return;
@@ -63,7 +63,7 @@ impl Volume {
 }
 
 impl RingMember {
-    /// The last part of its zone.
+    /// The member's host: the last component of its zone.
     pub fn host(&self) -> &str {
         self.zone.rsplit('/').next().unwrap_or_default()
     }

@@ -9,7 +9,7 @@ pub struct Limits {
     pub iops: u64,
     #[n(1)]
     pub bytes_per_second: u64,
-    /// A quiet volume saves up what the limits allow in this time.
+    /// An idle volume accumulates credit for at most this time at its limits.
     #[n(2)]
     pub burst_ms: u64,
 }

@@ -13,12 +13,12 @@ pub struct Loss {
     /// How many of the blocks that it needs have no intact copy.
     #[n(0)]
     pub blocks: u64,
-    /// The head comes first, if it has lost anything.
+    /// The losses of the head and of each snapshot. The head comes first, if it has lost anything.
     #[n(1)]
     pub parts: Vec<LostPart>,
     #[n(2)]
     pub log: Option<LostLog>,
-    /// An operator knows of it, so it raises no alarm.
+    /// Whether an operator has acknowledged the loss. Then it raises no alarm.
     #[n(3)]
     pub is_acknowledged: bool,
 }
@@ -26,13 +26,13 @@ pub struct Loss {
 /// What the head or one snapshot has lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LostPart {
-    /// `None`: the head.
+    /// The affected snapshot, or `None` for the head.
     #[n(0)]
     pub snapshot: Option<SnapshotId>,
     /// In ascending order.
     #[n(1)]
     pub ranges: Vec<LostRange>,
-    /// Its map cannot be read in the last range, so it is not known how much of that is lost.
+    /// Whether the map is unreadable in the last range. Then it is unknown how much of that range is lost.
     #[n(2)]
     pub is_map_lost: bool,
 }
@@ -42,7 +42,7 @@ pub struct LostRange {
     /// In bytes.
     #[n(0)]
     pub span: Range<u64>,
-    /// How many of them are lost. That is all, unless there were too many ranges to keep apart.
+    /// The lost bytes in the span. That is all of it, unless ranges were merged to limit their number.
     #[n(1)]
     pub bytes: u64,
     /// The snapshots of backups that have the same data there.
@@ -50,7 +50,7 @@ pub struct LostRange {
     pub backups: BTreeSet<(VolumeId, SnapshotId)>,
 }
 
-/// A loss among the writes since the last checkpoint. No map says yet where these belong.
+/// A loss among the writes since the last checkpoint. No map records their ranges yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum LostLog {
@@ -70,7 +70,7 @@ impl Loss {
         self.parts.first().filter(|part| part.snapshot.is_none())
     }
 
-    /// What is recorded when `new` was found after `former`.
+    /// Combines a `new` finding with the `former` one into the loss to record.
     pub(super) fn merge(former: Option<&Self>, mut new: Option<Self>) -> Option<Self> {
         let Some(former) = former else { return new };
         if former.log == Some(LostLog::Cut) && !former.is_acknowledged {
@@ -82,7 +82,7 @@ impl Loss {
         })
     }
 
-    /// Whether `other` has nothing new. A later snapshot of lost data is no news.
+    /// Whether `other` contains no further loss. A later snapshot of data that was already lost does not count as one.
     fn covers(&self, other: &Self) -> bool {
         let most = |loss: &Self| loss.parts.iter().map(LostPart::bytes).max();
         other.blocks <= self.blocks
@@ -96,7 +96,7 @@ impl LostPart {
         self.ranges.iter().map(|range| range.bytes).sum()
     }
 
-    /// Adds bytes behind all others. From `limit` ranges on, the last one grows.
+    /// Appends a lost range. Once there are `limit` ranges, the last one is extended instead.
     pub fn add(
         &mut self,
         span: Range<u64>,

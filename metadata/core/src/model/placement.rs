@@ -61,7 +61,7 @@ impl Volume {
         Some(self.layout_on(Some(class.clone()), ring))
     }
 
-    /// The layout whose peers keep a block, beside those of its present one.
+    /// The cold layout of a block. Its peers keep their copies even while the block has another layout.
     pub fn kept_layout(&self, block: &BlockRef, ring: &Ring) -> Option<Layout> {
         self.cold_layout(block, ring).filter(|_| !is_planted(InjectedBug::ColdPlaceDrops))
     }
@@ -73,7 +73,7 @@ impl Volume {
         self.classes.coding().filter(|_| is_coded || self.is_cold(&name.whole()))
     }
 
-    /// The same for a block whose length is known, if it is sealed. Short blocks keep their copies.
+    /// Like [`coding_of`](Self::coding_of), given the `length` of a sealed block. Short blocks keep their copies.
     pub fn coding_at_length(
         &self,
         name: &BlockRef,
@@ -98,7 +98,8 @@ impl Volume {
         classes.map(|class| self.layout_on(class, ring).unordered())
     }
 
-    /// Whether peers are storing its first content. That is cold from the start, as it may not fit the other class.
+    /// Whether peers are storing the volume's initial content. It is cold from the start, as it may not fit the class
+    /// for new data.
     pub fn is_loading(&self) -> bool {
         match self.feed {
             Some(Feed::Preparing) => true,
@@ -107,7 +108,7 @@ impl Volume {
         }
     }
 
-    /// The mark of its head, unless that is its parent's. No recovery reads a block before it.
+    /// The mark of the head, unless the head is the parent's. No recovery reads a block before this mark.
     pub(crate) fn present_mark(&self) -> Option<Mark> {
         let position = self.head.as_ref().filter(|head| head.volume == self.id)?.position;
         let block = BlockIndex(position.block.0 + u64::from(is_planted(InjectedBug::MarkAhead)));
@@ -127,7 +128,7 @@ impl Ring {
         Layout { split: self.split.filter(|_| layout.copies > 3), ..layout }
     }
 
-    /// The other versions that place the logs of these volumes.
+    /// The other ring versions that the windows of these volumes use.
     pub fn former_versions<'a>(
         &self,
         volumes: impl IntoIterator<Item = &'a Volume>,

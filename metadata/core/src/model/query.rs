@@ -97,7 +97,7 @@ pub enum Answer {
         lost: Vec<RangeInclusive<u64>>,
         #[n(3)]
         revision: Revision,
-        /// Apart from the others, so that old clients do not list them.
+        /// The volumes in the trash. They have their own field, so that old clients do not list them.
         #[n(4)]
         #[cbor(default)]
         trash: Vec<Volume>,
@@ -137,7 +137,7 @@ pub enum Answer {
         #[n(1)]
         revision: Revision,
     },
-    /// May include some that have expired.
+    /// May include credentials that have expired.
     #[n(8)]
     Credentials {
         #[n(0)]
@@ -157,7 +157,7 @@ pub enum Answer {
         #[cbor(default)]
         after: u64,
     },
-    /// With their numbers, oldest first.
+    /// Incidents with their numbers, oldest first.
     #[n(10)]
     Incidents {
         #[n(0)]
@@ -224,7 +224,7 @@ impl Answer {
 /// All volumes at one revision.
 #[derive(Debug)]
 pub struct VolumeList {
-    /// With those in the trash.
+    /// Includes the volumes in the trash.
     pub volumes: BTreeMap<VolumeId, Volume>,
     /// The highest volume ID that was ever assigned.
     pub last_id: u64,
@@ -257,7 +257,8 @@ impl VolumeList {
         let (id, key) = (volume.id, Self::trash_key(&volume));
         match self.volumes.insert(id, volume) {
             Some(old) => _ = Self::trash_key(&old).map(|key| self.trash.remove(&key)),
-            // Ascending keys leave the nodes of a tree half empty, and volumes are large. A new tree has full ones.
+            // Inserting ascending keys leaves B-tree nodes half empty, and volumes are large. Rebuilding fills the
+            // nodes.
             None if id.get().is_multiple_of(rebuilt_every) => {
                 self.volumes = std::mem::take(&mut self.volumes).into_iter().collect();
             }

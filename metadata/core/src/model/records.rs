@@ -1,5 +1,5 @@
-//! Records: what daemons keep about schedules, backups, mirrors, notifications and the API. The state machine does not read their values. It
-//! changes them by compare-and-swap, together with the volumes that they are about.
+//! Records: what daemons keep about schedules, backups, mirrors, notifications and the API. The state machine does not
+//! read their values. It changes them by compare-and-swap, together with the volumes that they are about.
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -18,14 +18,14 @@ pub enum Table {
     Secrets,
     #[n(2)]
     Plans,
-    /// A new generation starts without these: the former one may have added backups that it does not know.
+    /// A new generation starts without these records, as the former one may have added backups that they lack.
     #[n(3)]
     Series,
     #[n(4)]
     Jobs,
     #[n(5)]
     Mirrors,
-    /// Of notifications. Admins write these, and their secrets, themselves.
+    /// The receivers of notifications. Admins write these records and their secrets directly.
     #[n(6)]
     Receivers,
     /// Changes by the HTTP API, with their results. No user can query these, and a new generation starts without them.
@@ -40,7 +40,7 @@ pub enum Table {
 }
 
 impl Table {
-    /// The key of a receiver's secret is this and its name. No store has a slash in its name.
+    /// The key of a receiver's secret is this prefix and its name. Store names have no slash, so keys cannot collide.
     pub const RECEIVER_SECRET: &str = "receiver/";
 }
 
@@ -89,7 +89,7 @@ pub enum VolumeEdit {
     /// Creates an empty volume with the settings and the feed of this one. It must get the next ID.
     #[n(0)]
     Create(#[n(0)] Box<Volume>),
-    /// Begins the epoch after this one, which shuts out the peer that has fed the volume before.
+    /// Begins the epoch after this one, which fences the peer that has fed the volume before.
     #[n(1)]
     Fence(#[n(0)] Epoch),
     /// Drops everything since a snapshot; without one, all data.
@@ -107,7 +107,8 @@ pub enum VolumeEdit {
         #[n(3)]
         key: Option<ProtectedKey>,
     },
-    /// Makes it a standby. With a snapshot, it must be closed and unchanged since. Without one, its writer is shut out.
+    /// Makes the volume a standby. With a snapshot, it must be closed and unchanged since. Without one, its writer is
+    /// fenced.
     #[n(4)]
     Demote(#[n(0)] Option<SnapshotId>),
     /// Makes it an ordinary volume.

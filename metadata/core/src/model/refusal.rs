@@ -247,7 +247,7 @@ pub enum Refusal {
         peers: u64,
         #[n(3)]
         hosts: u64,
-        /// The codes that these peers can carry.
+        /// The codes for which there are enough peers and hosts.
         #[n(4)]
         possible: Vec<ErasureCode>,
     },

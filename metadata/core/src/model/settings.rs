@@ -12,24 +12,24 @@ use super::{
 };
 
 const LABELS_MAX: usize = 32;
-/// With less, one large request would hold up a volume for hours.
+/// The lowest bandwidth limit. Below it, one large request could stall a volume for hours.
 const BANDWIDTH_MIN: u64 = 64 << 10;
 const BURST_MAX_MS: u64 = 3_600_000;
 
 /// What new volumes get unless they say otherwise. Clones and restored volumes have the settings of their source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct VolumeDefaults {
-    /// Not for encrypted volumes.
+    /// Does not apply to encrypted volumes.
     #[n(0)]
     pub is_compressed: bool,
-    /// Also for restored volumes whose source had none.
+    /// Also applies to restored volumes whose source had no classes.
     #[n(1)]
     #[cbor(default)]
     pub classes: Classes,
-    /// Also for restored volumes. In a command, `None` keeps the setting, as older programs do not know it.
+    /// Also applies to restored volumes. In a command, `None` keeps the setting, as older programs do not know it.
     #[n(2)]
     pub home: Option<HomePolicy>,
-    /// The same holds for this. 0 is no history.
+    /// The history period; 0 is no history. It is inherited like `home`, and `None` has the same meaning.
     #[n(3)]
     pub history_ms: Option<u64>,
 }
@@ -54,7 +54,7 @@ pub enum VolumeSetting {
     ColdClass(#[n(0)] Option<DiskClass>),
     #[n(7)]
     ColdAfterMs(#[n(0)] u64),
-    /// `None`: as many as the ring says.
+    /// The number of copies. `None`: the replication of the ring.
     #[n(8)]
     Copies(#[n(0)] Option<u32>),
     #[n(9)]
@@ -74,7 +74,7 @@ pub struct Provision {
     /// A clone is at least as large as its snapshot.
     #[n(1)]
     pub size: u64,
-    /// `None`: that of the cluster. A clone has that of its parent.
+    /// `None`: the cluster's block spec. A clone inherits the spec of its parent.
     #[n(2)]
     pub spec: Option<BlockSpec>,
     /// The snapshot to clone. One that was taken [for a clone](super::Snapshot::FOR_CLONE) is retired.
@@ -82,10 +82,10 @@ pub struct Provision {
     pub source: Option<(VolumeId, SnapshotId)>,
     #[n(4)]
     pub settings: Vec<VolumeSetting>,
-    /// Daemons set it for controllers.
+    /// The owning controller. Daemons set it when the caller is one.
     #[n(5)]
     pub tenancy: Option<Tenancy>,
-    /// A clone has that of its parent.
+    /// The encryption key. A clone inherits the key of its parent.
     #[n(6)]
     pub key: Option<ProtectedKey>,
     /// Clones the source as it was at this second. Its history determines the snapshot.
@@ -94,7 +94,7 @@ pub struct Provision {
 }
 
 impl VolumeSetting {
-    /// The level that a command with this setting requires. There is no default, as a new setting needs a new one.
+    /// The feature level that this setting requires. The match has no default arm, as a new setting needs a new level.
     pub fn level(&self) -> FeatureLevel {
         match self {
             Self::Iops(_) | Self::BytesPerSecond(_) | Self::BurstMs(_) | Self::Label(..) => {
@@ -158,12 +158,12 @@ impl Volume {
         Ok(())
     }
 
-    /// How far its history is to reach; 0 if it has none.
+    /// The period of the volume's history; 0 if it has none.
     pub fn history_ms(&self) -> u64 {
         self.history.as_ref().map_or(0, |it| it.period_ms)
     }
 
-    /// An operator who sets the period again has seen that it was shortened.
+    /// Sets the history period. This also clears the note that the history was shortened, as the operator has seen it.
     pub(crate) fn set_history(&mut self, period_ms: u64) -> Result<(), Refusal> {
         History::check(period_ms)?;
         let history = History {
@@ -201,7 +201,7 @@ impl VolumeDefaults {
         self.home.clone().unwrap_or_default()
     }
 
-    /// The settings that give a volume these.
+    /// The settings that apply these defaults to a volume.
     pub(crate) fn settings(&self) -> [VolumeSetting; 7] {
         [
             VolumeSetting::Compress(self.is_compressed),

@@ -1,4 +1,4 @@
-//! Which seconds the [history](super::history) of a volume covers, and what each is made of. Pure.
+//! Which seconds the [history](super::history) of a volume covers, and how each is reconstructed. Pure.
 
 use std::ops::RangeInclusive;
 
@@ -6,7 +6,7 @@ use super::{
     Clock, Feed, Head, History, LogPosition, Point, Replay, Snapshot, SnapshotOwner, Volume,
 };
 
-/// A point with the seconds that are made of it.
+/// A point, and the part of the history that is reconstructed from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span<'a> {
     pub base: &'a Snapshot,
@@ -19,11 +19,11 @@ pub struct Span<'a> {
 /// The writes that follow a point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpanLog<'a> {
-    /// There were none until the volume was rewound in this second.
+    /// There were no writes until the volume was rewound in this second.
     EmptyUntil(u64),
-    /// They are kept, and end with this point.
+    /// The log is kept, and ends at this point.
     Until(&'a Snapshot),
-    /// They are kept, but no point has them yet.
+    /// The log is kept, and no later point exists yet.
     Open,
     GivenUp,
 }
@@ -34,8 +34,8 @@ impl Span<'_> {
         matches!(self.log, SpanLog::EmptyUntil(_))
     }
 
-    /// The seconds that can be made of it. A point may have writes of its own second, so it stands for that only if
-    /// nothing more exact is left.
+    /// The seconds that can be reconstructed from the span. A point may contain writes of its own second, so it
+    /// represents that second only if its log was dropped.
     fn seconds(&self) -> RangeInclusive<u64> {
         let own = self.base.clock().second;
         let last = match self.log {
@@ -49,8 +49,8 @@ impl Span<'_> {
 }
 
 impl Clock {
-    /// Whether its time came from a wrong clock: it is far ahead of `now`, and `now` is not before a second that the leader's
-    /// clock has passed. So whoever sets a clock back cannot make new writes hide old ones.
+    /// Whether the timestamp came from a wrong clock: it is far ahead of `now`, and `now` is not before a second that
+    /// the leader's clock has passed. So setting a clock back cannot make new writes hide old ones.
     pub fn is_wrong(self, now: u64, leader_second: Option<u64>) -> bool {
         const FAR_SECONDS: u64 = 3600;
         leader_second.is_some_and(|it| it <= now) && now.saturating_add(FAR_SECONDS) < self.second
@@ -58,10 +58,11 @@ impl Clock {
 }
 
 impl Snapshot {
-    /// How the name of a point begins. A snapshot that is requested under such a name becomes one. No user can choose it.
+    /// The name prefix of points. A snapshot that is requested with this prefix becomes a point. Users cannot choose
+    /// it.
     pub const POINT: &str = ".history-";
 
-    /// Also for one that has expired, and stays for its clones.
+    /// The snapshot as a point of a history, even if it has expired and remains only for its clones.
     pub fn point(&self) -> Option<Point> {
         match self.owner {
             Some(SnapshotOwner::History(point)) => Some(point),
@@ -69,7 +70,7 @@ impl Snapshot {
         }
     }
 
-    /// Every point has a clock.
+    /// The clock of the snapshot's head. Every point has one.
     pub fn clock(&self) -> Clock {
         self.head.clock.unwrap_or_default()
     }
@@ -90,13 +91,14 @@ impl Volume {
         self.points().next_back()
     }
 
-    /// Then another point is due, as those that need the parent expire only when a later one follows.
+    /// Whether the volume was flattened after its last point. Then a new point is due, as points that need the parent
+    /// expire only when a later one follows.
     pub fn is_flattened_since_point(&self) -> bool {
         self.last_point().is_some_and(|it| it.needs_parent)
             && self.parent.is_some_and(|it| !it.needed_by_head)
     }
 
-    /// Whether its history has given way for want of space, within the last period.
+    /// Whether the history was shortened for lack of space within the last period.
     pub fn is_history_shortened(&self) -> bool {
         self.history.as_ref().is_some_and(|it| it.shortened_at_ms.is_some())
     }
@@ -106,7 +108,7 @@ impl Volume {
         self.history.as_deref().filter(|_| self.feed.is_none())
     }
 
-    /// The order that a peer is carrying out, if the volume is being made from a history.
+    /// The replay in progress, if the volume is being built from a history.
     pub fn replay(&self) -> Option<Replay> {
         match self.feed {
             Some(Feed::Replaying(replay)) => Some(replay),
@@ -114,12 +116,12 @@ impl Volume {
         }
     }
 
-    /// The series for which its writer must keep the log, if it must.
+    /// The series for which the writer must keep the log. `None` if it need not keep it.
     pub fn kept_series(&self) -> Option<u64> {
         self.active_history().filter(|it| !it.is_paused).map(|it| it.series)
     }
 
-    /// From here on, the blocks of the log are needed although no map has a page in them.
+    /// The start of the log that the history keeps. Later blocks are needed even if no map has a page in them.
     pub fn kept_log(&self) -> Option<LogPosition> {
         let first = self.history.as_ref()?.log_from?;
         self.snapshots.iter().find(|it| it.id == first).map(|it| it.head.position)
@@ -142,7 +144,7 @@ impl Volume {
         self.points().map(span).collect()
     }
 
-    /// What the volume as of this second is made of. After a clock has been corrected, the later of two spans counts.
+    /// The span that reconstructs this second. If two overlap because a clock was corrected, the later one is used.
     pub fn span_at(&self, second: u64) -> Option<Span<'_>> {
         let spans = self.spans().into_iter().filter(|it| it.seconds().contains(&second));
         spans.max_by_key(|it| it.log != SpanLog::GivenUp)
@@ -172,7 +174,7 @@ impl Volume {
             let (base, end) = (&span.base.head, span.end?);
             let (from, to) = (base.clock?, end.clock?);
             let log = to.blocks.saturating_sub(from.blocks).saturating_mul(block_size.into());
-            // Data that is added to the volume replaces none, and data that is trimmed needs no log.
+            // New data replaces nothing, and trimmed data needs no log.
             let written = to.written.saturating_sub(from.written);
             let replaced = written.saturating_add(base.used_bytes).saturating_sub(end.used_bytes);
             let stored = |bytes: u64| match log < written {

@@ -94,7 +94,7 @@ pub struct Volume {
     #[n(26)]
     #[cbor(default)]
     pub claims: Vec<(String, SnapshotOwner)>,
-    /// The clients that take turns with it, also while they do not have the lock, with the owners of their sessions.
+    /// The sessions and owners of the clients that share the volume, including those that do not hold the lock now.
     #[n(27)]
     #[cbor(default)]
     pub sharers: BTreeMap<SessionId, String>,
@@ -109,19 +109,19 @@ pub struct Volume {
     #[n(30)]
     #[cbor(default)]
     pub format: VolumeFormat,
-    /// Grows when the head goes back to a snapshot but the newest. So of two maps with the same number, the later one
-    /// has no old page that the earlier one lacks. 0 until a client of level 9 opens the volume: then nothing is known.
+    /// Grows when the head is restored to any snapshot but the newest. Of two maps with the same lineage, the later one
+    /// has no old page that the earlier one lacks. 0 (unknown) until a client of level 9 opens the volume.
     #[n(31)]
     #[cbor(default)]
     pub lineage: u64,
     #[n(32)]
     #[cbor(default)]
     pub compaction: Compaction,
-    /// If there are any, the volume would be [clean](Self::is_clean) had these snapshots not been deleted.
+    /// Deleted snapshots whose blocks are not swept yet. If not empty, the volume is otherwise [clean](Self::is_clean).
     #[n(33)]
     #[cbor(default)]
     pub unswept: BTreeSet<SnapshotId>,
-    /// What deleting all snapshots would free, as a peer has last counted it. Only if that takes long.
+    /// The space that deleting all snapshots would free, as a peer last counted it. Recorded only if counting is slow.
     #[n(34)]
     pub snapshot_bytes: Option<u64>,
     /// Whether new data should be compressed. [`compresses`](Self::compresses) says whether it is.
@@ -142,14 +142,14 @@ pub struct Volume {
     pub findings: Option<Box<Findings>>,
     #[n(40)]
     pub home: Option<Box<Home>>,
-    /// That of its last writer. `None` if that may be from before level 10.
+    /// Where the last writer runs. `None` if that writer may be from before level 10.
     #[n(41)]
     pub writer_site: Option<WriterSite>,
     #[n(42)]
     pub history: Option<Box<History>>,
 }
 
-/// A volume was deleted, but others still need it. It has another name, and goes to the trash after them.
+/// A deleted volume that others still need. It is renamed, and goes to the trash after them.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Retired {
     /// The name that it had.
@@ -158,22 +158,22 @@ pub struct Retired {
     /// Milliseconds since 1970. Only informative.
     #[n(1)]
     pub at_ms: u64,
-    /// It also stays until these are deleted.
+    /// The volume also remains until these snapshots are deleted.
     #[n(2)]
     pub kept: BTreeSet<SnapshotId>,
 }
 
-/// A volume belongs to the [controllers](torus_dial::Duty) with a name.
+/// The ownership of a volume by the [controllers](torus_dial::Duty) with this name.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Tenancy {
     #[n(0)]
     pub controller: Name,
-    /// A node that knows it gets credentials for the volume. Clients other than the controller see zeroes.
+    /// A secret that a node exchanges for credentials to the volume. Clients other than the controller see zeroes.
     #[cbor(n(1), with = "torus_blockstore::uuid_bytes")]
     pub ticket: Uuid,
 }
 
-/// The stay of a deleted volume in the trash.
+/// The state of a deleted volume in the trash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Trashed {
     /// When it was deleted, in milliseconds since 1970. Only informative.
@@ -190,7 +190,7 @@ pub struct Trashed {
 impl Volume {
     /// The label that says which file system a node has made. Every writer of the volume may set it.
     pub const FORMATTED: &str = "formatted";
-    /// The same for a file system that a node has begun to make.
+    /// The label that says which file system a node has begun to make. Every writer may set it too.
     pub const FORMATTING: &str = "formatting";
     /// The label by which a node of Kubernetes asks others to leave the volume to it while its driver is replaced.
     pub const KEPT_FOR: &str = "kept-for";
@@ -301,12 +301,12 @@ impl Volume {
         matches!(self.feed, Some(Feed::Preparing | Feed::Standby | Feed::Replaying(_)))
     }
 
-    /// Whether only clients of level 7 may write it.
+    /// Whether writing the volume requires a client of at least level 7.
     pub fn needs_new_client(&self) -> bool {
         self.feed.is_some() || self.has_copied_pages
     }
 
-    /// Whether new data is compressed. That waits for the format which shuts out the clients that could not read it.
+    /// Whether new data is compressed. This requires the new format, which excludes clients that could not read it.
     pub fn compresses(&self) -> bool {
         self.is_compressed && self.format == VolumeFormat::New && self.key.is_none()
     }
@@ -329,7 +329,7 @@ impl Volume {
         }
     }
 
-    /// Any of its blocks may be unneeded from now on.
+    /// Notes that any block of the volume may be unneeded, so that the next sweep covers them all.
     pub(crate) fn mark_unclean(&mut self) {
         self.is_clean = false;
         self.unswept.clear();
@@ -358,7 +358,7 @@ pub struct ProtectedKey {
 }
 
 impl ProtectedKey {
-    /// Leaves nothing against which a passphrase could be tried.
+    /// Erases the salt and the encrypted key, so that passphrases cannot be tried against them.
     pub fn conceal(&mut self) {
         (self.salt, self.encrypted) = ([0; 16], [0; 48]);
     }
@@ -394,14 +394,14 @@ pub struct Snapshot {
     #[n(8)]
     #[cbor(default)]
     pub is_retired: bool,
-    /// `None` for those of users, and for all that were taken before level 9.
+    /// `None` for snapshots of users, and for all that were taken before level 9.
     #[n(9)]
     pub owner: Option<SnapshotOwner>,
-    /// That of [its volume](Volume::lineage) at the time.
+    /// The [lineage](Volume::lineage) of the volume when the snapshot was taken.
     #[n(10)]
     #[cbor(default)]
     pub lineage: u64,
-    /// What deleting only this one would free; see [`Volume::snapshot_bytes`].
+    /// The space that deleting only this snapshot would free; see [`Volume::snapshot_bytes`].
     #[n(11)]
     pub own_bytes: Option<u64>,
     /// The `readers` that know the [new format](VolumeFormat::New).
@@ -411,10 +411,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// How the names begin of those that the nodes of Kubernetes attach for many readers. Version 0.1 has one, with just this name.
+    /// The name prefix of snapshots that Kubernetes nodes attach for many readers. Version 0.1 uses it as the full
+    /// name.
     pub const FOR_READERS: &str = "read-only";
 
-    /// Every writer of the volume may delete such a one.
+    /// Whether the snapshot has such a name. Every writer of the volume may delete these snapshots.
     pub fn is_for_readers(&self) -> bool {
         let rest = self.name.strip_prefix(Self::FOR_READERS);
         rest.is_some_and(|it| {
@@ -422,14 +423,14 @@ impl Snapshot {
         })
     }
 
-    /// How the names begin of those that schedules, backups and mirrors take.
+    /// The name prefixes of the snapshots that schedules, backups and mirrors take.
     pub const SCHEDULED: &str = "auto-";
     pub const OF_BACKUP: &str = "backup-";
     pub const OF_MIRROR: &str = "mirror-";
-    /// The same for those that exist only to clone a volume.
+    /// The name prefix of snapshots that exist only to clone a volume.
     pub const FOR_CLONE: &str = "for-clone-";
 
-    /// Whether a newer one will replace it. Those from before level 9 have no owner, and are known by their names.
+    /// Whether a newer snapshot will replace this one. Those from before level 9 have no owner, so their names decide.
     pub fn is_rotated(&self) -> bool {
         let prefixes = [Self::SCHEDULED, Self::OF_BACKUP, Self::OF_MIRROR];
         match self.owner {
@@ -478,11 +479,11 @@ pub struct WriterRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Step {
-    /// It knows of the request and can fix its content soon. It still takes writes, as another
-    /// volume may learn of the request much later.
+    /// The volume knows of the request and can fix its content soon. It still accepts writes, as another volume may
+    /// learn of the request much later.
     #[n(0)]
     Ready,
-    /// It takes no writes.
+    /// The volume accepts no writes.
     #[n(1)]
     Paused,
 }
@@ -568,11 +569,11 @@ pub struct Lock {
     /// Host and process of the holder; only informative.
     #[n(2)]
     pub owner: String,
-    /// Another client waits for it. A holder that shares the volume hands it over.
+    /// Whether another client waits for the lock. A holder that shares the volume then hands it over.
     #[n(3)]
     #[cbor(default)]
     pub is_wanted: bool,
-    /// Whether the requests of the holder get no answer. `None` until it has said so once.
+    /// Whether the holder's requests get no answer. `None` until its first report.
     #[n(4)]
     pub is_stalled: Option<bool>,
 }

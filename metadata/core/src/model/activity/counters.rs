@@ -1,4 +1,4 @@
-//! Numbers that only grow. Clients send them, so no value may overflow a sum.
+//! Monotonic counters. Their values come from clients, so sums must not overflow for any value.
 
 use std::array;
 use std::ops::{Index, IndexMut};
@@ -11,7 +11,7 @@ type Combine = fn(u64, u64) -> u64;
 /// A histogram of durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Latency {
-    /// One for each bound, and one for all that took longer.
+    /// One count for each bound, and a last one for longer durations.
     #[n(0)]
     pub buckets: [u64; 15],
     #[n(1)]
@@ -24,7 +24,7 @@ pub enum Operation {
     Read,
     Write,
     Flush,
-    /// Also zeros that take no space.
+    /// Includes writes of zeros that take no space.
     Trim,
 }
 
@@ -33,7 +33,7 @@ pub enum Operation {
 pub struct Requests {
     #[n(0)]
     pub latency: Latency,
-    /// Of those that succeeded.
+    /// The bytes of the requests that succeeded.
     #[n(1)]
     pub bytes: u64,
     #[n(2)]

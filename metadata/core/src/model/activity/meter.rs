@@ -16,7 +16,7 @@ static IS_OFF: AtomicBool = AtomicBool::new(false);
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
-    /// `None`: requests are not counted.
+    /// Starts measuring. `None` if counting is switched off.
     #[expect(
         clippy::disallowed_methods,
         reason = "nothing is decided by it, and tokio's clock costs more"
@@ -25,7 +25,7 @@ impl Stopwatch {
         (!IS_OFF.load(Ordering::Relaxed)).then(|| Self(Instant::now()))
     }
 
-    /// For the benchmark that says what counting costs.
+    /// Switches counting off, for the benchmark that measures its cost.
     pub fn switch_off() {
         IS_OFF.store(true, Ordering::Relaxed);
     }
@@ -46,9 +46,9 @@ pub struct Meter {
 /// The requests without an answer.
 #[derive(Debug, Default)]
 struct Queue {
-    /// It advances only by [`Meter::pass`].
+    /// A logical clock, which only [`Meter::pass`] advances.
     clock: Duration,
-    /// Their number by the time at which they began.
+    /// The number of requests for each start time.
     requests: BTreeMap<Duration, u64>,
 }
 
@@ -56,13 +56,13 @@ struct Queue {
 struct Queued<'a>(&'a Meter, Duration);
 
 impl Meter {
-    /// `None`: requests are not counted.
+    /// Creates a meter. `None` if counting is switched off.
     pub fn start() -> Option<Self> {
         let reading = Mutex::new(Reading { opening: rand::random(), ..Reading::default() });
         Some(Self { opened: Stopwatch::start()?, reading, queue: Mutex::default() })
     }
 
-    /// Requests wait for the result, so keep it for a moment only.
+    /// Locks the reading. Requests wait for this lock, so hold it only briefly.
     pub fn lock(&self) -> MutexGuard<'_, Reading> {
         let queue = self.queue.lock().requests.values().sum();
         let mut reading = self.reading.lock();
@@ -70,7 +70,7 @@ impl Meter {
         reading
     }
 
-    /// Begins a request. Call the result with whether it has succeeded.
+    /// Begins a request. When it ends, call the returned function with whether it succeeded.
     pub fn begin(&self, operation: Operation, bytes: u64) -> impl FnOnce(bool) {
         let (began, mut queue) = (self.opened.elapsed(), self.queue.lock());
         let queued = Queued(self, queue.clock);
@@ -87,7 +87,7 @@ impl Meter {
         }
     }
 
-    /// Lets `time` pass. Returns how long the oldest request has waited at least.
+    /// Advances the clock by `time`. Returns a lower bound of how long the oldest request has waited.
     pub fn pass(&self, time: Duration) -> Duration {
         let mut queue = self.queue.lock();
         queue.requests.retain(|_, count| *count > 0);

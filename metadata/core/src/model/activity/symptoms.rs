@@ -1,17 +1,17 @@
-//! What daemons find on the paths to other hosts, and what clients hold against peers. Pure.
+//! The faults that daemons find on the paths to other hosts, and the complaints of clients about peers. Pure.
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{Complaint, PeerId, VolumeId};
 
 use super::{Activity, SILENT_MS};
 
-/// Longer than the pause between the probes of a large cluster.
+/// How long a report of paths is valid. This exceeds the interval between the probes of a large cluster.
 pub(super) const PATHS_VALID_MS: u64 = 20_000;
 
 /// The reports that are current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Symptoms {
-    /// Each with the peer that has probed it.
+    /// The paths, each with the peer that has probed it.
     #[n(0)]
     pub paths: Vec<(PeerId, Path)>,
     #[n(1)]
@@ -25,7 +25,7 @@ pub struct Path {
     pub to: PeerId,
     #[n(1)]
     pub passage: Passage,
-    /// For how long it has been so.
+    /// How long the path has been in this state.
     #[n(2)]
     pub lasting_ms: u64,
     #[n(3)]
@@ -38,19 +38,19 @@ pub struct Path {
     pub packet_bytes: u32,
 }
 
-/// What a path does to packets.
+/// The state of a network path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Passage {
     #[n(0)]
     Clear,
-    /// It keeps losing some, although it is not full.
+    /// The path keeps losing packets, although it is not saturated.
     #[n(1)]
     Lossy,
-    /// It drops those of full size.
+    /// The path drops full-size packets.
     #[n(2)]
     Narrow,
-    /// It has failed several times of late.
+    /// The path has failed several times recently.
     #[n(3)]
     Flapping,
     #[n(4)]
@@ -72,7 +72,7 @@ pub struct LastingComplaint {
 }
 
 impl Activity {
-    /// A peer that was down explains its own silence. So only the time since its return counts.
+    /// The current symptoms. A peer that was down could not answer, so durations count only from its return.
     pub fn symptoms(&self) -> Symptoms {
         let age = |then_ms: u64| self.clock_ms.saturating_sub(then_ms);
         let present_ms = |peer| {

@@ -16,7 +16,7 @@ pub struct Reason {
     pub(crate) number: u32,
 }
 
-/// What callers tell apart among the reasons.
+/// The categories of reasons that callers distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReasonKind {
@@ -28,7 +28,7 @@ pub enum ReasonKind {
     Quota,
     /// A protected snapshot would be deleted.
     Protected,
-    /// Another command is in the way. Repeating this one may succeed.
+    /// The command conflicts with another one. A retry may succeed.
     Conflict,
     /// The volume is not in a state that allows the command.
     WrongState,
