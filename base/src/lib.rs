@@ -2,6 +2,7 @@
 //! Torus, and takes the time from tokio, so that simulations control it.
 
 mod chain;
+mod checks;
 mod durable;
 mod pace;
 mod panics;
@@ -9,6 +10,7 @@ mod retry;
 mod worker;
 
 pub use chain::{causes, chain};
+pub use checks::{are_checks_enabled, enable_checks};
 pub use durable::{replace_dir, sync_parent};
 pub use pace::{Pace, Pacer, RateLimit};
 pub use panics::{OnPanic, Panic, catch_panic};

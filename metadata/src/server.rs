@@ -13,11 +13,11 @@ use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 use torus_dial::Dial;
-use torus_metadata_core::access::{Privilege, with_stored_rights};
+use torus_metadata_core::access::with_stored_rights;
 use uuid::Uuid;
 
 use self::relay::Relay;
-use crate::model::{Command, Refusal};
+use crate::model::{Command, Privilege, Refusal};
 use crate::replica::Replica;
 use crate::rpc::{
     Backend, Call, CallReply, CallRequest, Failure, MESSAGE_MAX, Metadata, MetadataServer, Reply,

@@ -1,8 +1,6 @@
 //! The rights of users, as the metadata knows them. The data protocol asks [`ConnectedUser`].
 
 mod commands;
-mod describe;
-mod privilege;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,9 +11,8 @@ use torus_dial::{Access, Caller, Duty, Quota, User};
 use uuid::Uuid;
 
 pub use self::commands::{admit, may_execute};
-pub use self::privilege::Privilege;
 use crate::clock::now_ms;
-use crate::model::{Tenancy, Volume};
+use crate::model::{Privilege, Tenancy, Volume};
 use crate::replica::Replica;
 use crate::state::State;
 

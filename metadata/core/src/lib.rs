@@ -37,7 +37,7 @@ pub mod service;
 #[doc(hidden)]
 pub mod state;
 
-pub use access::{ConnectedUser, Forbidden, Privilege, Users};
+pub use access::{ConnectedUser, Forbidden, Users};
 pub use clock::now_ms;
 pub use machine::backup::{Backup, BackupError, BackupInfo};
 pub use model::{
@@ -59,7 +59,7 @@ pub use model::{
     Census, Findings, Gap, Home, HomePolicy, Loss, LostLog, LostPart, LostRange, Margin,
     StoreReport, VolumeState, WriterSite,
 };
-pub use model::{Clock, History, Past, Point, Replay, Shortening, Span, SpanLog};
+pub use model::{Clock, History, Past, Point, Privilege, Replay, Shortening, Span, SpanLog};
 pub use service::error::Error;
 pub use service::follow::follow;
 pub use service::queries::Queries;

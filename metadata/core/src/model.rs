@@ -22,6 +22,7 @@ mod loss;
 mod outcome;
 mod owner;
 mod placement;
+mod privilege;
 mod query;
 mod records;
 pub mod refusal;
@@ -43,6 +44,8 @@ pub use self::activity::{
 pub use self::classes::{Classes, Cooling, Mark};
 pub use self::coding::{Candidates, Coding};
 pub use self::command::Command;
+#[cfg(test)]
+pub(crate) use self::command::CommandKind;
 pub use self::compaction::{Compaction, Forwarding, LastKnown, VolumeFormat};
 pub use self::domains::{Domains, drop_while_enough, machines, majority, spare_domains};
 pub use self::event::{Event, EventKind};
@@ -56,11 +59,13 @@ pub use self::healing::{
 pub use self::history::{History, Past, Point, Replay, Shortening};
 pub use self::home::{Home, HomePolicy, WriterSite};
 pub use self::importing::{final_name, temporary_name};
+pub(crate) use self::level::{level_of_credentials, level_with_settings};
 pub use self::limits::Limits;
 pub use self::loss::{Loss, LostLog, LostPart, LostRange};
 pub use self::outcome::{Applied, Outcome, Response};
 pub use self::owner::SnapshotOwner;
 pub use self::placement::layouts;
+pub use self::privilege::Privilege;
 pub use self::query::{Answer, Query, VolumeList};
 pub use self::records::{Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::refusal::{Reason, ReasonKind, Refusal};

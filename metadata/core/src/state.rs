@@ -3,17 +3,16 @@
 //! Pure: no clock, no randomness, no I/O. The same commands give the same responses
 //! and the same state on every member.
 //!
-//! Invariants: volume IDs, INode indexes, epochs, session IDs and node IDs only grow, so none is
-//! ever assigned twice; the epoch of a lock is the newest of its volume; the ring of every window
-//! is stored; a snapshot is kept as long as a volume made from it may refer to its blocks; a
-//! rejected command changes nothing.
+//! A command passes the guards, which read its [description](description), and then its own function. `check.rs` has the
+//! invariants.
 
 mod audit;
-mod checks;
+mod check;
 mod classes;
 mod clones;
 mod compaction;
 mod credentials;
+mod description;
 mod feeds;
 mod findings;
 mod floor;
@@ -42,6 +41,7 @@ mod tests;
 mod timers;
 mod tokens;
 mod trash;
+mod validation;
 mod volume_map;
 mod volumes;
 mod writers;
@@ -52,6 +52,8 @@ use std::ops::RangeInclusive;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{PeerId, VolumeId};
 
+use self::description::{Action, Description};
+pub(crate) use self::description::{AuditContext, Sender};
 pub(crate) use self::floor::Floor;
 use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
@@ -182,20 +184,26 @@ impl State {
     /// Applies a command. The events belong to the revision in the
     /// response; there are none if nothing was changed.
     pub fn apply(&mut self, command: Command) -> (Response, Vec<Event>) {
-        let may_release = retirement::may_release(&command);
-        match self.change(command) {
-            Ok(Change { outcome, mut events }) => {
-                if let Some(events) = &mut events {
-                    if may_release {
-                        self.drop_retired(events);
-                    }
-                    self.revision = self.next_revision();
-                }
-                let applied = Applied { revision: self.revision, outcome };
-                (Ok(applied), events.unwrap_or_default())
-            }
+        let before = torus_base::is_checking!().then(|| self.clone());
+        let (response, events) = match self.try_apply(command) {
+            Ok((outcome, events)) => (Ok(Applied { revision: self.revision, outcome }), events),
             Err(refusal) => (Err(refusal), Vec::new()),
+        };
+        if let Some(before) = before {
+            self.check_change(&before, &response);
         }
+        (response, events)
+    }
+
+    fn try_apply(&mut self, command: Command) -> Result<(Outcome, Vec<Event>), Refusal> {
+        let may_release = self.admit(&command)?;
+        let Change { outcome, events } = self.change(command)?;
+        let Some(mut events) = events else { return Ok((outcome, Vec::new())) };
+        if may_release {
+            self.drop_retired(&mut events);
+        }
+        self.revision = self.next_revision();
+        Ok((outcome, events))
     }
 
     /// Answers a query.
@@ -317,28 +325,24 @@ impl State {
         self.level = self.level.max(level);
     }
 
-    /// Refuses a command that some members may not know.
-    pub(crate) fn check_level(&self, command: &Command) -> Result<(), Refusal> {
-        self.level.require(command.level())
+    /// Runs the guards. Returns [`Description::may_release`].
+    fn admit(&self, command: &Command) -> Result<bool, Refusal> {
+        let Description { level, action, volumes, may_release, .. } = command.description();
+        if self.global.is_none() && action != Action::Bootstrap {
+            return Err(Refusal::NotInitialised);
+        }
+        self.level.require(level)?;
+        // The command's own function refuses a volume that does not exist, or looks for it in the trash.
+        for volume in volumes.iter().filter_map(|id| self.volumes.get(id)) {
+            feeds::guard(volume, action, level)?;
+            format::guard(volume, action, level)?;
+            owners::guard(volume, action)?;
+        }
+        Ok(may_release)
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     fn change(&mut self, command: Command) -> Result<Change, Refusal> {
-        // A daemon may get its node ID and register before `init`.
-        let allowed_before_init = matches!(
-            command,
-            Command::Init { .. }
-                | Command::AllocateNode { .. }
-                | Command::RegisterPeer(_)
-                | Command::SetVotersMax(_)
-        );
-        if self.global.is_none() && !allowed_before_init {
-            return Err(Refusal::NotInitialised);
-        }
-        self.check_level(&command)?;
-        self.check_feed(&command)?;
-        self.check_format(&command)?;
-        self.check_owner(&command)?;
         match command {
             Command::Init { global, ring } => self.init(global, ring),
             Command::AllocateNode { peer } => self.allocate_node(peer),

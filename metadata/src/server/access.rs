@@ -6,11 +6,11 @@ mod hide;
 
 use tonic::Status;
 use torus_dial::{Access, Caller, Role, User};
-use torus_metadata_core::access::{Privilege, admit, check_user, forbidden, may_execute};
+use torus_metadata_core::access::{admit, check_user, forbidden, may_execute};
 use uuid::Uuid;
 
 pub(crate) use self::hide::{hide_from_reply, hide_from_watch};
-use crate::model::{Query, Report, Table};
+use crate::model::{Privilege, Query, Report, Table};
 use crate::rpc::Call;
 use crate::state::State;
 

@@ -1,21 +1,18 @@
 //! Who may send which command, and what a daemon adds to it.
 
-use std::slice;
-
 use torus_blockstore::VolumeId;
 use torus_dial::{Access, Caller, Duty, Role, User};
 use uuid::Uuid;
 
-use super::Privilege;
-use super::describe::describe;
 use crate::clock::now_ms;
 use crate::model::{
-    AuditEntry, Command, IssuedCredentials, SessionId, Snapshot, SnapshotId, Task, Tenancy, Token,
-    Volume, VolumeSetting, WriterRequestId,
+    AuditEntry, Command, IssuedCredentials, Privilege, Snapshot, SnapshotId, Task, Tenancy, Token,
+    Volume, VolumeSetting,
 };
-use crate::state::State;
+use crate::state::{AuditContext, Sender, State};
 
-/// Whether the user with these credentials may send a command.
+/// Whether the user with these credentials may send a command. Its description decides, but for two cases that depend
+/// on the volume.
 pub fn may_execute(state: &State, id: Uuid, user: &User, command: &Command) -> bool {
     match command {
         Command::RetireSnapshot { volume, snapshot }
@@ -28,11 +25,14 @@ pub fn may_execute(state: &State, id: Uuid, user: &User, command: &Command) -> b
         // That deletes data, like the deletion of a snapshot.
         Command::ChangeVolume { volume, settings }
             if state.volumes.get(volume).is_some_and(|it| shortens_history(it, settings))
-                && !may_send(state, id, user, Sender::CreatorOf(*volume)) =>
+                && !may_send(state, id, user, Sender::Creator, &[*volume]) =>
         {
             false
         }
-        _ => may_send(state, id, user, sender(command)),
+        _ => {
+            let description = command.description();
+            may_send(state, id, user, description.sender, &description.volumes)
+        }
     }
 }
 
@@ -62,7 +62,8 @@ pub fn admit(state: &State, caller: &Caller, command: &mut Command) -> Option<Au
         }
         _ => {}
     }
-    describe(state, command, user).map(|change| AuditEntry {
+    let context = AuditContext { state, is_by_user: user.is_some() };
+    command.description().audit_text(&context).map(|change| AuditEntry {
         at_ms: now_ms(),
         user: caller.to_string(),
         host: caller.address.to_string(),
@@ -78,182 +79,45 @@ fn own_session(user: &User, owner: &str) -> String {
     }
 }
 
-/// Who may send a command. Automation counts as an admin for commands about volumes.
-#[derive(Clone, Copy)]
-enum Sender<'a> {
-    Everybody,
-    /// Operators, and the client with this session.
-    Owner(SessionId),
-    /// Operators, and clients with this right to the volume.
-    User(VolumeId, Access),
-    /// Operators, and the writers and backup jobs of these volumes.
-    SnapshotTaker(&'a [VolumeId]),
-    /// Operators, and clients who could have made this request.
-    Requester(WriterRequestId),
-    /// Admins, backup jobs of this volume, and the client that has created it.
-    BackupJob(VolumeId),
-    /// Operators, and clients with a quota.
-    Creator,
-    /// Admins, and the client that has created this volume.
-    CreatorOf(VolumeId),
-    /// Operators, and controllers that this volume belongs to, if there is one.
-    Controller(Option<VolumeId>),
-    /// Admins, and the guest with these credentials.
-    Holder(Uuid),
-    With(Privilege),
-}
-
-/// The table of commands. It has no default, so that the compiler asks about each new one.
-#[expect(clippy::too_many_lines, reason = "a table of the commands")]
-fn sender(command: &Command) -> Sender<'_> {
-    match command {
-        Command::OpenSession { .. } => Sender::Everybody,
-        Command::CloseSession(session) => Sender::Owner(*session),
-        Command::PinSnapshot { volume, .. }
-        | Command::PinAnySnapshot { volume, .. }
-        | Command::WantPage { volume, .. } => Sender::User(*volume, Access::Read),
-        Command::LockVolume { volume, .. }
-        | Command::LockFedVolume { volume, .. }
-        | Command::LockAnyVolume { volume, .. }
-        | Command::LockPlacedVolume { volume, .. }
-        | Command::ReportSite(volume, ..)
-        | Command::RaiseFormat { volume, .. }
-        | Command::RelockVolume { volume, .. }
-        | Command::UnlockVolume { volume, .. }
-        | Command::ReserveINodes { volume, .. }
-        | Command::CommitWindow { volume, .. }
-        | Command::CommitHead { volume, .. }
-        | Command::RejectRequest { volume, .. }
-        | Command::ReportCutLog(volume, _) | Command::ReportStall(volume, ..)
-        | Command::WantLock(volume)
-        | Command::ShareVolume { volume, .. }
-        | Command::TakeStep { volume, .. }
-        | Command::CommitSnapshot { volume, .. }
-        // What an admin has requested.
-        | Command::CommitFlattened { volume, request: Some(_), .. }
-        | Command::ResizeVolume { volume, request: Some(_), .. } => {
-            Sender::User(*volume, Access::Write)
-        }
-        Command::SnapshotClosed { volume, .. } => Sender::SnapshotTaker(slice::from_ref(volume)),
-        Command::ChangeVolume { volume, settings }
-            if !settings.is_empty() && settings.iter().all(is_note_of_node) =>
-        {
-            Sender::User(*volume, Access::Write)
-        }
-        Command::ChangeVolume { volume, settings } if settings.iter().all(is_attribute) => {
-            Sender::Controller(Some(*volume))
-        }
-        Command::AskSeveralWriters { volumes, task: Task::Snapshot { .. } }
-        | Command::AskWriters { volumes, task: Task::Snapshot { .. } } => Sender::SnapshotTaker(volumes),
-        Command::WithdrawRequest { request } => Sender::Requester(*request),
-        Command::DeleteSnapshot { volume, .. } | Command::RetireSnapshot { volume, .. } => Sender::BackupJob(*volume),
-        Command::CreateVolume { spec: None, .. } => Sender::Creator,
-        Command::DeleteVolume { volume, .. }
-        | Command::TrashVolume { volume, .. }
-        | Command::RetireVolume { volume, .. } => Sender::CreatorOf(*volume),
-        Command::Provision(new) => Sender::Controller(new.source.map(|(volume, _)| volume)),
-        Command::ResizeVolume { volume, epoch: None, request: None, .. }
-        | Command::EvictWriter { volume, .. } => Sender::Controller(Some(*volume)),
-        Command::RevokeCredentials(id) => Sender::Holder(*id),
-        Command::CommitFlattened { request: None, .. }
-        | Command::ResizeVolume { request: None, .. }
-        | Command::CreateVolume { .. }
-        | Command::ChangeVolume { .. }
-        | Command::CoolNow(_)
-        | Command::RenameVolume { .. }
-        | Command::CloneVolume { .. }
-        | Command::AskWriters { task: Task::Flatten | Task::Resize { discard: false, .. }, .. }
-        | Command::UndeleteVolume { .. }
-        | Command::RecordFindings(_)
-        | Command::AcknowledgeLoss(_)
-        | Command::MarkComplete(_)
-        | Command::ProtectSnapshot { is_protected: true, .. } => Sender::With(Privilege::VolumeOperator),
-        Command::RemovePeer(_)
-        | Command::SetRing(_)
-        | Command::SetVotersMax(_)
-        | Command::SetVolumeDefaults(_)
-        | Command::SetClusterName(_)
-        | Command::SetMaintenance { .. }
-        | Command::SetHealing(_) => Sender::With(Privilege::Operator),
-        Command::PurgeVolume(_)
-        | Command::ProtectSnapshot { is_protected: false, .. }
-        | Command::RestoreSnapshot { .. }
-        | Command::Rewind { .. }
-        | Command::CutLog(_)
-        | Command::AskWriters { task: Task::Resize { discard: true, .. }, .. }
-        | Command::AskSeveralWriters { .. }
-        | Command::ChangeVolumeKey { .. } => Sender::With(Privilege::VolumeAdmin),
-        Command::ForgetLostVolumes
-        | Command::SetTenancy { .. }
-        | Command::GiveUpPeer(_)
-        | Command::CreateToken(_)
-        | Command::RevokeToken(_)
-        | Command::AddCredentials(_) => Sender::With(Privilege::Admin),
-        Command::Transact(transaction) if transaction.of_receiver().is_some() => Sender::With(Privilege::Admin),
-        Command::Init { .. }
-        | Command::AllocateNode { .. }
-        | Command::RegisterPeer(_)
-        | Command::DescribePeer { .. }
-        | Command::OpenPeerSession { .. }
-        | Command::RecordStamp(..)
-        | Command::MarkUnswept(_)
-        | Command::CountAbsence { .. }
-        | Command::AgeTrash { .. }
-        | Command::ExpireMaintenance { .. }
-        | Command::Cool { .. }
-        | Command::AgeHistory { .. }
-        | Command::ShortenHistory(..)
-        | Command::EndReplay { .. }
-        | Command::MoveHomes(..)
-        | Command::ExpireSessions(_)
-        | Command::UseToken { .. }
-        | Command::RenewCredentials { .. }
-        | Command::CreateOwnVolume { .. }
-        | Command::RecordIncident(_)
-        | Command::BeginCompaction(_)
-        | Command::EndCompaction { .. }
-        | Command::RecoverForwardings { .. }
-        | Command::MarkSwept { .. }
-        | Command::ReportStore(..)
-        | Command::RecordSpace { .. }
-        | Command::Transact(_)
-        | Command::RecordChange(_) => Sender::With(Privilege::Peer),
-    }
-}
-
-fn may_send(state: &State, id: Uuid, user: &User, sender: Sender<'_>) -> bool {
+fn may_send(state: &State, id: Uuid, user: &User, sender: Sender, volumes: &[VolumeId]) -> bool {
     let has = |privilege: Privilege| privilege.is_held_by(user);
     let backs_up = |volume: &VolumeId| user.backs_up.contains(&volume.get());
-    let takes_snapshots =
-        |volume: &VolumeId| backs_up(volume) || user.may(volume.get(), Access::Write);
+    let has_created = |volume: &VolumeId| user.has_created(volume.get());
+    let reads = |volume: &VolumeId| user.may(volume.get(), Access::Read);
+    let writes = |volume: &VolumeId| user.may(volume.get(), Access::Write);
+    let takes_snapshots = |volume: &VolumeId| backs_up(volume) || writes(volume);
+    // Without a volume, these roles would admit every client.
+    let each = |is_allowed: &dyn Fn(&VolumeId) -> bool| {
+        !volumes.is_empty() && volumes.iter().all(is_allowed)
+    };
+    let is_operator = has(Privilege::VolumeOperator);
     match sender {
         Sender::Everybody => true,
         Sender::With(privilege) => has(privilege),
+        Sender::Reader => is_operator || each(&reads),
+        Sender::Writer => is_operator || each(&writes),
+        Sender::SnapshotTaker => is_operator || each(&takes_snapshots),
+        Sender::BackupJob => has(Privilege::VolumeAdmin) || each(&backs_up) || each(&has_created),
+        Sender::Creator => has(Privilege::VolumeAdmin) || each(&has_created),
+        Sender::QuotaHolder => is_operator || user.quota.is_some(),
+        Sender::Controller => {
+            is_operator || (user.duty == Some(Duty::Controller) && volumes.iter().all(has_created))
+        }
         Sender::Holder(revoked) => {
             has(Privilege::Admin) || (revoked == id && user.duty == Some(Duty::Guest))
         }
-        Sender::BackupJob(volume) => {
-            has(Privilege::VolumeAdmin) || backs_up(&volume) || user.has_created(volume.get())
-        }
-        Sender::CreatorOf(volume) => has(Privilege::VolumeAdmin) || user.has_created(volume.get()),
-        Sender::Owner(session) => {
+        Sender::SessionOwner(session) => {
             let owner = state.sessions.get(&session).map(|session| &*session.owner);
             has(Privilege::Operator)
                 || owner.is_none_or(|owner| owner.starts_with(&own_session(user, "")))
         }
-        _ if has(Privilege::VolumeOperator) => true,
-        Sender::Controller(volume) => {
-            user.duty == Some(Duty::Controller)
-                && volume.is_none_or(|it| user.has_created(it.get()))
-        }
-        Sender::Creator => user.quota.is_some(),
-        Sender::User(volume, access) => user.may(volume.get(), access),
-        Sender::SnapshotTaker(volumes) => volumes.iter().all(takes_snapshots),
         Sender::Requester(id) => {
             let requests = state.volumes.values().flat_map(|volume| &volume.requests);
-            requests.filter(|it| it.id == id).all(|it| {
-                matches!(it.task, Task::Snapshot { .. }) && it.group.iter().all(takes_snapshots)
-            })
+            is_operator
+                || requests.filter(|request| request.id == id).all(|request| {
+                    matches!(request.task, Task::Snapshot { .. })
+                        && request.group.iter().all(takes_snapshots)
+                })
         }
     }
 }
@@ -268,14 +132,4 @@ fn shortens_history(volume: &Volume, settings: &[VolumeSetting]) -> bool {
     settings
         .iter()
         .any(|it| matches!(it, VolumeSetting::HistoryMs(ms) if *ms < volume.history_ms()))
-}
-
-/// Whether a claim's VolumeAttributesClass can change it. Labels choose backup schedules, which only operators may change.
-fn is_attribute(setting: &VolumeSetting) -> bool {
-    !matches!(setting, VolumeSetting::Label(..) | VolumeSetting::Copies(_))
-}
-
-fn is_note_of_node(setting: &VolumeSetting) -> bool {
-    let keys = [Volume::FORMATTED, Volume::FORMATTING, Volume::KEPT_FOR, Volume::LOST_ON];
-    matches!(setting, VolumeSetting::Label(key, _) if keys.contains(&key.as_str()))
 }

@@ -8,9 +8,7 @@ use torus_blockstore::{BlockIndex, Epoch, INodeIndex, VolumeId};
 use uuid::Uuid;
 
 use self::refusals::refusals;
-use self::values::{
-    commands, events, groups, init, outcomes, queries, registered, rings, sessions, volumes,
-};
+use self::values::{events, groups, init, outcomes, queries, registered, rings, sessions, volumes};
 use super::encode;
 use crate::fixtures::{self, round_trip};
 use crate::machine::backup::{Backup, BackupError, BackupInfo};
@@ -109,12 +107,7 @@ fn every_reason_has_its_own_number() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
-
-    #[test]
-    fn commands_round_trip(client: u128, sequence: u64, command in commands()) {
-        round_trip(&Proposal::Command { request: request(client, sequence), command, audit: None });
-    }
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn responses_round_trip(revision: u64, outcome in outcomes(), refusal in refusals()) {

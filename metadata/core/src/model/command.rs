@@ -16,6 +16,8 @@ use super::{Past, RingVersion, Shortening, Tenancy, WriterSite};
 
 /// A change of the state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[cfg_attr(test, derive(strum::EnumDiscriminants))]
+#[cfg_attr(test, strum_discriminants(name(CommandKind), derive(strum::VariantArray, PartialOrd, Ord)))]
 #[rustfmt::skip]
 pub enum Command {
     /// Initialises the cluster; rejected if that was already done.

@@ -23,11 +23,13 @@
 
 use std::fmt;
 
-use torus_dial::Role;
+use torus_dial::{Role, User};
 
-use crate::model::command::Command;
 use crate::model::healing::Healing;
-use crate::model::{Classes, FeatureLevel, Refusal, Table, VolumeEdit, VolumeSetting};
+use crate::model::{
+    Classes, FeatureLevel, Provision, Refusal, Ring, Table, Transaction, VolumeDefaults,
+    VolumeEdit, VolumeSetting, Window,
+};
 
 impl FeatureLevel {
     /// The level of this version.
@@ -102,149 +104,68 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
-impl Command {
-    /// The level that this command requires. There is no default, as a new command needs a new one.
-    #[expect(clippy::too_many_lines, reason = "a table of the commands")]
-    pub fn level(&self) -> FeatureLevel {
-        match self {
-            Self::SetRing(ring)
-                if ring.split.is_some() || ring.members.iter().any(|it| it.size.is_some()) =>
-            {
-                FeatureLevel::ROOM
-            }
-            Self::CommitWindow { window, .. }
-                if window.layout.iter().any(|it| it.needs_new_client()) =>
-            {
-                FeatureLevel::ROOM
-            }
-            Self::SetVolumeDefaults(defaults) if defaults.home.is_some() => FeatureLevel::ROOM,
-            Self::SetVolumeDefaults(defaults) if defaults.history_ms.is_some() => {
-                FeatureLevel::HISTORY
-            }
-            Self::CommitHead { head, .. } if head.clock.is_some() => FeatureLevel::HISTORY,
-            Self::Provision(new) if new.as_of.is_some() => FeatureLevel::HISTORY,
-            Self::SetHealing(Healing { balance: Some(_), .. }) => FeatureLevel::ROOM,
-            Self::SetHealing(Healing { slow_peers: Some(_), .. }) => FeatureLevel::SYMPTOMS,
-            Self::SetHealing(Healing { rebuild_rate_min: Some(_), .. }) => FeatureLevel(9),
-            Self::CommitWindow { window, .. } if window.layout.is_some() => FeatureLevel::CLASSES,
-            Self::Init { .. }
-            | Self::AllocateNode { .. }
-            | Self::RegisterPeer(_)
-            | Self::RemovePeer(_)
-            | Self::SetVotersMax(_)
-            | Self::CreateVolume { key: None, .. }
-            | Self::DeleteVolume { .. }
-            | Self::RenameVolume { .. }
-            | Self::CloneVolume { .. }
-            | Self::ResizeVolume { .. }
-            | Self::DeleteSnapshot { .. }
-            | Self::PinSnapshot { .. }
-            | Self::AskWriters { .. }
-            | Self::WithdrawRequest { .. }
-            | Self::OpenSession { .. }
-            | Self::CloseSession(_)
-            | Self::ExpireSessions(_)
-            | Self::LockVolume { .. }
-            | Self::RelockVolume { .. }
-            | Self::UnlockVolume { .. }
-            | Self::ReserveINodes { .. }
-            | Self::CommitWindow { .. }
-            | Self::CommitHead { .. }
-            | Self::CommitSnapshot { .. }
-            | Self::RestoreSnapshot { .. }
-            | Self::CommitFlattened { .. }
-            | Self::RejectRequest { .. }
-            | Self::CreateToken(_)
-            | Self::UseToken { .. }
-            | Self::RevokeToken(_) => FeatureLevel(1),
-            Self::SetRing(ring) if ring.members.iter().all(|member| !member.is_away) => {
-                FeatureLevel(1)
-            }
-            Self::SetRing(_)
-            | Self::ForgetLostVolumes
-            | Self::OpenPeerSession { .. }
-            | Self::CountAbsence { unknown_too: false, .. }
-            | Self::SetHealing(Healing { rebuild_rate: None, .. }) => FeatureLevel(2),
-            Self::AddCredentials(new)
-                if matches!(new.user.role, Role::Viewer | Role::Automation) =>
-            {
-                FeatureLevel(10)
-            }
-            Self::AddCredentials(new) if new.user.duty.is_some() => FeatureLevel(8),
-            Self::AddCredentials(new) if new.user.quota.is_some() => FeatureLevel(6),
-            Self::AddCredentials(new) if !new.user.backs_up.is_empty() => FeatureLevel(5),
-            Self::CountAbsence { unknown_too: true, .. }
-            | Self::AddCredentials(_)
-            | Self::RevokeCredentials(_) => FeatureLevel(3),
-            Self::CreateVolume { key: Some(_), .. }
-            | Self::ChangeVolumeKey { .. }
-            | Self::RenewCredentials { .. }
-            | Self::SetHealing(_) => FeatureLevel(4),
-            Self::GiveUpPeer(_)
-            | Self::RecordChange(_)
-            | Self::TrashVolume { .. }
-            | Self::UndeleteVolume { .. }
-            | Self::PurgeVolume(_)
-            | Self::AgeTrash { .. }
-            | Self::ProtectSnapshot { .. }
-            | Self::SnapshotClosed { .. } => FeatureLevel(5),
-            Self::Transact(transaction) => transaction
-                .volumes
-                .iter()
-                .map(|(_, edit)| edit.level())
-                .chain(transaction.records.iter().map(|edit| edit.table.level()))
-                .fold(FeatureLevel(7), FeatureLevel::max),
-            Self::WantPage { .. } | Self::LockFedVolume { .. } => FeatureLevel(7),
-            Self::ChangeVolume { settings, .. } => with_settings(FeatureLevel(6), settings),
-            Self::CreateOwnVolume { .. } | Self::RecordIncident(_) => FeatureLevel(6),
-            Self::Provision(new) if new.key.is_some() => {
-                with_settings(FeatureLevel(9), &new.settings)
-            }
-            Self::Provision(new) => with_settings(FeatureLevel(8), &new.settings),
-            Self::RetireVolume { .. }
-            | Self::RetireSnapshot { .. }
-            | Self::EvictWriter { .. }
-            | Self::WantLock(_)
-            | Self::AskSeveralWriters { .. }
-            | Self::TakeStep { .. } => FeatureLevel(8),
-            Self::DescribePeer { .. }
-            | Self::ShareVolume { .. }
-            | Self::MarkComplete(_)
-            | Self::SetTenancy { .. }
-            | Self::SetVolumeDefaults(_)
-            | Self::Cool { .. }
-            | Self::LockAnyVolume { .. }
-            | Self::PinAnySnapshot { .. }
-            | Self::RaiseFormat { .. }
-            | Self::BeginCompaction(_)
-            | Self::EndCompaction { .. }
-            | Self::RecoverForwardings { .. }
-            | Self::MarkSwept { .. }
-            | Self::RecordSpace { .. } => FeatureLevel(9),
-            Self::SetClusterName(_)
-            | Self::SetMaintenance { .. }
-            | Self::ExpireMaintenance { .. } => FeatureLevel(10),
-            Self::RecordFindings(all)
-                if all.iter().any(|(_, it)| it.census.end_in_doubt.is_some()) =>
-            {
-                FeatureLevel::CUT_LOG
-            }
-            Self::CutLog(_) => FeatureLevel::CUT_LOG,
-            Self::RecordFindings(_)
-            | Self::AcknowledgeLoss(_)
-            | Self::ReportStore(..)
-            | Self::ReportCutLog(..)
-            | Self::ReportStall(..) => FeatureLevel::STATES,
-            Self::CoolNow(_)
-            | Self::LockPlacedVolume { .. }
-            | Self::ReportSite(..)
-            | Self::MoveHomes(..) => FeatureLevel::ROOM,
-            Self::RecordStamp(..) | Self::MarkUnswept(_) => FeatureLevel::STAMPS,
-            Self::AgeHistory { .. }
-            | Self::ShortenHistory(..)
-            | Self::Rewind { .. }
-            | Self::EndReplay { .. } => FeatureLevel::HISTORY,
+// The levels of values that several releases have extended. The description of each command has its own level.
+
+impl Ring {
+    pub(crate) fn level(&self) -> FeatureLevel {
+        if self.split.is_some() || self.members.iter().any(|member| member.size.is_some()) {
+            FeatureLevel::ROOM
+        } else if self.members.iter().any(|member| member.is_away) {
+            FeatureLevel(2)
+        } else {
+            FeatureLevel(1)
         }
+    }
+}
+
+impl Healing {
+    pub(crate) fn level(&self) -> FeatureLevel {
+        match self {
+            Self { balance: Some(_), .. } => FeatureLevel::ROOM,
+            Self { slow_peers: Some(_), .. } => FeatureLevel::SYMPTOMS,
+            Self { rebuild_rate_min: Some(_), .. } => FeatureLevel(9),
+            Self { rebuild_rate: Some(_), .. } => FeatureLevel(4),
+            Self { .. } => FeatureLevel(2),
+        }
+    }
+}
+
+impl Window {
+    pub(crate) fn level(&self) -> FeatureLevel {
+        match &self.layout {
+            Some(layout) if layout.needs_new_client() => FeatureLevel::ROOM,
+            Some(_) => FeatureLevel::CLASSES,
+            None => FeatureLevel(1),
+        }
+    }
+}
+
+impl VolumeDefaults {
+    pub(crate) fn level(&self) -> FeatureLevel {
+        match self {
+            Self { home: Some(_), .. } => FeatureLevel::ROOM,
+            Self { history_ms: Some(_), .. } => FeatureLevel::HISTORY,
+            Self { .. } => FeatureLevel(9),
+        }
+    }
+}
+
+impl Provision {
+    pub(crate) fn level(&self) -> FeatureLevel {
+        let own = match self {
+            Self { as_of: Some(_), .. } => 10,
+            Self { key: Some(_), .. } => 9,
+            Self { .. } => 8,
+        };
+        level_with_settings(own, &self.settings)
+    }
+}
+
+impl Transaction {
+    pub(crate) fn level(&self) -> FeatureLevel {
+        let volumes = self.volumes.iter().map(|(_, edit)| edit.level());
+        let records = self.records.iter().map(|edit| edit.table.level());
+        volumes.chain(records).fold(FeatureLevel::BACKUPS, FeatureLevel::max)
     }
 }
 
@@ -281,6 +202,16 @@ impl VolumeEdit {
 }
 
 /// The level of a command with these settings.
-fn with_settings(command: FeatureLevel, settings: &[VolumeSetting]) -> FeatureLevel {
-    settings.iter().map(VolumeSetting::level).fold(command, FeatureLevel::max)
+pub(crate) fn level_with_settings(command: u32, settings: &[VolumeSetting]) -> FeatureLevel {
+    settings.iter().map(VolumeSetting::level).fold(FeatureLevel(command), FeatureLevel::max)
+}
+
+pub(crate) fn level_of_credentials(user: &User) -> FeatureLevel {
+    FeatureLevel(match user {
+        User { role: Role::Viewer | Role::Automation, .. } => 10,
+        User { duty: Some(_), .. } => 8,
+        User { quota: Some(_), .. } => 6,
+        User { backs_up, .. } if !backs_up.is_empty() => 5,
+        User { .. } => 3,
+    })
 }

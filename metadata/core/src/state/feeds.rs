@@ -4,56 +4,56 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{BlockIndex, VolumeId};
 
-use super::checks::{check_size, in_use};
 use super::floor::{Floor, lift};
 use super::snapshots::{add_snapshot, release_checkpoint};
-use super::{Change, State, requests};
-use crate::model::{Command, Event, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit};
+use super::validation::{check_size, in_use};
+use super::{Action, Change, State, requests};
+use crate::model::{
+    Event, FeatureLevel, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit,
+};
 
 /// Readers whose page is pushed out ask again.
 const WANTED_MAX: usize = 128;
 
-impl State {
-    /// Refuses what a volume does not allow because of its feed.
-    pub(super) fn check_feed(&self, command: &Command) -> Result<(), Refusal> {
-        let (Command::LockVolume { volume, .. }
-        | Command::LockFedVolume { volume, .. }
-        | Command::LockAnyVolume { volume, .. }
-        | Command::LockPlacedVolume { volume, .. }
-        | Command::RelockVolume { volume, .. }
-        | Command::SnapshotClosed { volume, .. }
-        | Command::ResizeVolume { volume, .. }
-        | Command::RetireSnapshot { volume, .. }
-        | Command::DeleteSnapshot { volume, .. }) = command
-        else {
-            return Ok(());
-        };
-        let Some(volume) = self.volumes.get(volume) else { return Ok(()) };
-        match (&volume.feed, command) {
-            // Older clients can print this refusal.
-            (_, Command::LockVolume { .. }) if volume.needs_new_client() => Err(Refusal::InUse {
-                name: volume.name.clone(),
-                owner: "a restore or a mirror, which needs a newer version of this program"
-                    .to_owned(),
-            }),
-            (Some(Feed::Preparing), _) => Err(Refusal::NotFilled { name: volume.name.clone() }),
-            (
-                Some(Feed::Filling { snapshot: kept, .. }),
-                Command::DeleteSnapshot { snapshot, .. } | Command::RetireSnapshot { snapshot, .. },
-            ) if kept != snapshot => Ok(()),
-            (
-                Some(Feed::Filling { .. }),
-                Command::RetireSnapshot { .. } | Command::DeleteSnapshot { .. },
-            ) => Err(Refusal::NotFilled { name: volume.name.clone() }),
-            (None | Some(Feed::Filling { .. }), _)
-            | (_, Command::RetireSnapshot { .. } | Command::DeleteSnapshot { .. }) => Ok(()),
-            // A former writer learns that it is shut out from its epoch.
-            (_, Command::RelockVolume { epoch, .. }) if *epoch != volume.epoch => Ok(()),
-            (Some(Feed::Standby), _) => Err(Refusal::Standby { name: volume.name.clone() }),
-            (Some(Feed::Replaying(_)), _) => Err(Refusal::REPLAYING),
+/// Refuses what a volume does not allow because of its feed. The client knows at least `level`.
+pub(super) fn guard(volume: &Volume, action: Action, level: FeatureLevel) -> Result<(), Refusal> {
+    let name = || volume.name.clone();
+    match action {
+        // Older clients can print this refusal.
+        Action::Lock if level < FeatureLevel::BACKUPS && volume.needs_new_client() => {
+            let owner = "a restore or a mirror, which needs a newer version of this program";
+            Err(Refusal::InUse { name: name(), owner: owner.to_owned() })
         }
+        Action::Lock | Action::Relock(_) | Action::UseContent => match volume.feed {
+            None | Some(Feed::Filling { .. }) => Ok(()),
+            Some(Feed::Preparing) => Err(Refusal::NotFilled { name: name() }),
+            // A former writer learns from its epoch that it is shut out.
+            _ if matches!(action, Action::Relock(epoch) if epoch != volume.epoch) => Ok(()),
+            Some(Feed::Standby) => Err(Refusal::Standby { name: name() }),
+            Some(Feed::Replaying(_)) => Err(Refusal::REPLAYING),
+        },
+        Action::DeleteSnapshot(id) => match volume.feed {
+            Some(Feed::Filling { snapshot, .. }) if snapshot != id => Ok(()),
+            Some(Feed::Preparing | Feed::Filling { .. }) => Err(Refusal::NotFilled { name: name() }),
+            None | Some(Feed::Standby | Feed::Replaying(_)) => Ok(()),
+        },
+        Action::Bootstrap
+        | Action::ChangeCluster
+        | Action::Commit
+        | Action::Annotate
+        | Action::Maintain
+        | Action::Delete
+        | Action::Trash
+        | Action::ReadSnapshot(_)
+        // `new_clone` checks the feed.
+        | Action::CloneSnapshot(_)
+        | Action::RestoreSnapshot(_)
+        | Action::ProtectSnapshot(_)
+        | Action::UnprotectSnapshot(_) => Ok(()),
     }
+}
 
+impl State {
     pub(super) fn want_page(&mut self, volume: VolumeId, page: u64) -> Result<Change, Refusal> {
         let volume = self.volume_mut(volume)?;
         match &mut volume.feed {

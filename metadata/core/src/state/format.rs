@@ -3,23 +3,36 @@
 
 use torus_blockstore::{Epoch, VolumeId};
 
-use super::{Change, State};
-use crate::model::{Command, Event, Feed, Refusal, Volume, VolumeFormat};
+use super::{Action, Change, State};
+use crate::model::{Event, FeatureLevel, Feed, Refusal, Volume, VolumeFormat};
+
+/// Refuses access to the data by a client that knows only `level`.
+pub(super) fn guard(volume: &Volume, action: Action, level: FeatureLevel) -> Result<(), Refusal> {
+    let is_too_new = volume.format == VolumeFormat::New && level < FeatureLevel::COMPACTION;
+    match action {
+        Action::Lock | Action::ReadSnapshot(_) if is_too_new => Err(too_new(volume)),
+        Action::Lock
+        | Action::ReadSnapshot(_)
+        // These follow a lock.
+        | Action::Relock(_)
+        | Action::Commit
+        | Action::RestoreSnapshot(_)
+        // These read no data.
+        | Action::Bootstrap
+        | Action::ChangeCluster
+        | Action::UseContent
+        | Action::Annotate
+        | Action::Maintain
+        | Action::Delete
+        | Action::Trash
+        | Action::CloneSnapshot(_)
+        | Action::ProtectSnapshot(_)
+        | Action::UnprotectSnapshot(_)
+        | Action::DeleteSnapshot(_) => Ok(()),
+    }
+}
 
 impl State {
-    pub(super) fn check_format(&self, command: &Command) -> Result<(), Refusal> {
-        let (Command::LockVolume { volume, .. }
-        | Command::LockFedVolume { volume, .. }
-        | Command::PinSnapshot { volume, .. }) = command
-        else {
-            return Ok(());
-        };
-        match self.volumes.get(volume) {
-            Some(volume) if volume.format == VolumeFormat::New => Err(too_new(volume)),
-            _ => Ok(()),
-        }
-    }
-
     /// Makes a change for a client that may not know the new format.
     pub(super) fn for_old_client(
         &mut self,

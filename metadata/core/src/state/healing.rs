@@ -106,6 +106,6 @@ impl State {
         };
         *uncounted = Duration::ZERO;
         // Older members would ignore what the command says about peers.
-        command.filter(|command| self.check_level(command).is_ok())
+        command.filter(|command| command.level() <= self.level)
     }
 }

@@ -2,9 +2,9 @@
 
 use torus_blockstore::{Epoch, VolumeId};
 
-use super::checks::in_use;
 use super::floor::lift;
 use super::format::too_new;
+use super::validation::in_use;
 use super::{Change, State, requests};
 use crate::model::{Event, FeatureLevel, Lock, Outcome, Refusal, SessionId, WriterId, WriterSite};
 

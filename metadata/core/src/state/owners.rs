@@ -3,50 +3,44 @@
 //! A snapshot is committed by the writer of its volume, which may be an old client. So its owner claims the name
 //! beforehand, and the snapshot has that owner from its first commit on.
 
-use super::State;
-use crate::model::{Command, Refusal, SnapshotOwner, Volume};
+use super::Action;
+use crate::model::{Refusal, SnapshotOwner, Volume};
 
 /// Claims stay when a snapshot fails. The oldest ones are forgotten.
 const CLAIMS_MAX: usize = 16;
 
-impl State {
-    /// Refuses what would take a volume or a snapshot from the feature that needs it.
-    pub(super) fn check_owner(&self, command: &Command) -> Result<(), Refusal> {
-        let owner =
-            |volume, snapshot| self.volumes.get(volume)?.snapshot(snapshot).ok()?.owner.as_ref();
-        match command {
-            Command::DeleteVolume { volume, .. }
-            | Command::TrashVolume { volume, .. }
-            | Command::RetireVolume { volume, .. }
-                if self.volumes.get(volume).is_some_and(|it| it.mirror.is_some()) =>
-            {
-                Err(Refusal::MIRRORED)
-            }
-            Command::DeleteSnapshot { volume, snapshot, .. }
-            | Command::RetireSnapshot { volume, snapshot }
-            | Command::ProtectSnapshot { volume, snapshot, is_protected: false }
-                if matches!(owner(volume, *snapshot), Some(SnapshotOwner::Mirror(_))) =>
-            {
-                Err(Refusal::MIRRORED)
-            }
-            Command::DeleteSnapshot { volume, snapshot, .. }
-            | Command::RetireSnapshot { volume, snapshot }
-            | Command::ProtectSnapshot { volume, snapshot, .. }
-            | Command::PinSnapshot { volume, snapshot, .. }
-            | Command::PinAnySnapshot { volume, snapshot, .. }
-                if matches!(owner(volume, *snapshot), Some(SnapshotOwner::History(_))) =>
-            {
-                Err(Refusal::POINT)
-            }
-            Command::RestoreSnapshot { volume, snapshot, .. }
-            | Command::ProtectSnapshot { volume, snapshot, is_protected: true }
-                if owner(volume, *snapshot) == Some(&SnapshotOwner::Fill) =>
-            {
-                Err(Refusal::NotFilled { name: self.volume(*volume)?.name.clone() })
-            }
-            _ => Ok(()),
+/// Refuses what would take a volume or a snapshot from the feature that needs it.
+pub(super) fn guard(volume: &Volume, action: Action) -> Result<(), Refusal> {
+    let owner = |id| volume.snapshot(id).ok()?.owner.as_ref();
+    let not_filled = || Refusal::NotFilled { name: volume.name.clone() };
+    let refusal = match action {
+        Action::Delete => volume.mirror.is_some().then_some(Refusal::MIRRORED),
+        Action::DeleteSnapshot(id) | Action::UnprotectSnapshot(id) => match owner(id) {
+            Some(SnapshotOwner::Mirror(_)) => Some(Refusal::MIRRORED),
+            Some(SnapshotOwner::History(_)) => Some(Refusal::POINT),
+            _ => None,
+        },
+        Action::ProtectSnapshot(id) => match owner(id) {
+            Some(SnapshotOwner::History(_)) => Some(Refusal::POINT),
+            Some(SnapshotOwner::Fill) => Some(not_filled()),
+            _ => None,
+        },
+        Action::ReadSnapshot(id) => {
+            matches!(owner(id), Some(SnapshotOwner::History(_))).then_some(Refusal::POINT)
         }
-    }
+        Action::RestoreSnapshot(id) => (owner(id) == Some(&SnapshotOwner::Fill)).then(not_filled),
+        Action::Bootstrap
+        | Action::ChangeCluster
+        | Action::Lock
+        | Action::Relock(_)
+        | Action::Commit
+        | Action::UseContent
+        | Action::Annotate
+        | Action::Maintain
+        | Action::Trash
+        | Action::CloneSnapshot(_) => None,
+    };
+    refusal.map_or(Ok(()), Err)
 }
 
 impl Volume {

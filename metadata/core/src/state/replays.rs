@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use torus_blockstore::{Epoch, VolumeId};
 
-use super::checks::check_size;
 use super::feeds::fence;
 use super::floor::Floor;
+use super::validation::check_size;
 use super::{Change, State, requests};
 use crate::model::{
     Clock, Event, Feed, History, Outcome, Past, Refusal, Replay, SnapshotId, Span, SpanLog, Volume,

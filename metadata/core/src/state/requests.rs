@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use torus_blockstore::{Epoch, VolumeId};
 
-use super::checks::{check_new_snapshot, check_size};
+use super::validation::{check_new_snapshot, check_size};
 use super::{Change, State};
 use crate::model::{
     Event, Outcome, Refusal, Step, Task, Volume, WriterAnswer, WriterRequest, WriterRequestId,

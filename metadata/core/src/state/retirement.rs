@@ -5,41 +5,9 @@ use std::collections::BTreeSet;
 
 use torus_blockstore::VolumeId;
 
-use super::checks::in_use;
+use super::validation::in_use;
 use super::{Change, State};
-use crate::model::{
-    Command, Event, FeatureLevel, NAME_MAX, Refusal, Retired, Snapshot, SnapshotId, Volume,
-    VolumeSetting,
-};
-
-/// Whether something that is retired may not be needed after this command.
-pub(super) fn may_release(command: &Command) -> bool {
-    match command {
-        Command::CommitSnapshot { name, .. } | Command::SnapshotClosed { name, .. } => {
-            name.starts_with(Snapshot::POINT)
-        }
-        Command::ChangeVolume { settings, .. } => settings.contains(&VolumeSetting::HistoryMs(0)),
-        Command::AgeHistory { .. }
-        | Command::ShortenHistory(..)
-        | Command::Rewind { .. }
-        | Command::EndReplay { .. }
-        | Command::RetireVolume { .. }
-        | Command::RetireSnapshot { .. }
-        | Command::DeleteVolume { .. }
-        | Command::DeleteSnapshot { .. }
-        | Command::TrashVolume { .. }
-        | Command::PurgeVolume(_)
-        | Command::AgeTrash { .. }
-        | Command::ProtectSnapshot { .. }
-        | Command::CommitFlattened { .. }
-        | Command::RestoreSnapshot { .. }
-        | Command::UnlockVolume { .. }
-        | Command::EvictWriter { .. }
-        | Command::CloseSession(_)
-        | Command::ExpireSessions(_) => true,
-        _ => false,
-    }
-}
+use crate::model::{Event, FeatureLevel, NAME_MAX, Refusal, Retired, Snapshot, SnapshotId, Volume};
 
 impl State {
     pub(super) fn retire_volume(

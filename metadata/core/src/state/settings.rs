@@ -3,7 +3,7 @@
 use torus_blockstore::VolumeId;
 use uuid::Uuid;
 
-use super::checks::name_error;
+use super::validation::name_error;
 use super::{Change, State};
 use crate::model::{
     Event, History, HomePolicy, Outcome, ProtectedKey, Refusal, VolumeDefaults, VolumeSetting,

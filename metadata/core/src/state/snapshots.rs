@@ -5,7 +5,7 @@
 
 use torus_blockstore::{BlockIndex, Epoch, VolumeId};
 
-use super::checks::{check_new_snapshot, check_size};
+use super::validation::{check_new_snapshot, check_size};
 use super::{Change, State, clones, requests};
 use crate::model::{
     Event, Head, LogPosition, Outcome, Refusal, SessionId, Snapshot, SnapshotId, SnapshotOwner,

@@ -2,7 +2,7 @@
 
 use torus_blockstore::{BlockSpec, Epoch, VolumeId};
 
-use super::checks::{NameError, check_size, in_use, name_error};
+use super::validation::{NameError, check_size, in_use, name_error};
 use super::{Change, State, requests};
 use crate::model::{
     Event, Feed, Head, Outcome, Parent, ProtectedKey, Provision, Refusal, Replay, Snapshot,

@@ -3,7 +3,7 @@
 mod findings;
 
 use self::findings::{STORE, findings};
-use crate::model::{Clock, History, Home, HomePolicy, Past, Shortening, WriterSite};
+use crate::model::{Clock, History, Home, HomePolicy, WriterSite};
 
 use proptest::prelude::*;
 use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, Layout, PeerId, VolumeId};
@@ -12,8 +12,8 @@ use crate::fixtures;
 use crate::model::{
     Classes, Command, Cooling, Event, Group, GroupMember, Head, Healing, Lock, LogPosition, Mark,
     NodeId, Outcome, Parent, Peer, Presence, ProtectedKey, Query, Ring, RingKind, RingMember,
-    RingVersion, Session, SessionId, Site, Snapshot, SnapshotId, Task, Token, TokenId, Volume,
-    Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
+    RingVersion, Session, SessionId, Site, Snapshot, SnapshotId, Task, Volume, Window,
+    WriterAnswer, WriterId, WriterRequest, WriterRequestId,
 };
 
 fn peers() -> impl Strategy<Value = PeerId> {
@@ -330,204 +330,6 @@ pub(super) fn init() -> (crate::model::GlobalMetadata, Ring) {
         Command::Init { global, ring } => (global, ring),
         other => panic!("{other:?}"),
     }
-}
-
-pub(super) fn commands() -> impl Strategy<Value = Command> {
-    let id = volume_ids;
-    let n = any::<u64>;
-    prop_oneof![
-        rings().prop_map(|ring| Command::Init { global: init().0, ring }),
-        peers().prop_map(|peer| Command::AllocateNode { peer }),
-        registered().prop_map(Command::RegisterPeer),
-        peers().prop_map(Command::RemovePeer),
-        peers().prop_map(Command::GiveUpPeer),
-        (n(), n()).prop_map(|(session, stamp)| Command::RecordStamp(SessionId(session), stamp)),
-        id().prop_map(Command::MarkUnswept),
-        id().prop_map(Command::CoolNow),
-        (peers(), sites()).prop_map(|(peer, site)| Command::DescribePeer { peer, site }),
-        (peers(), any::<u32>())
-            .prop_map(|(peer, ttl_ms)| Command::OpenPeerSession { peer, ttl_ms }),
-        any::<(u64, bool)>().prop_map(|(elapsed_ms, unknown_too)| Command::CountAbsence {
-            elapsed_ms,
-            unknown_too
-        }),
-        healing().prop_map(Command::SetHealing),
-        any::<Option<String>>().prop_map(Command::SetClusterName),
-        any::<(String, Option<u64>)>()
-            .prop_map(|(host, until_ms)| Command::SetMaintenance { host, until_ms }),
-        n().prop_map(|now_ms| Command::ExpireMaintenance { now_ms }),
-        rings().prop_map(Command::SetRing),
-        (".*", n(), proptest::option::of(specs()), proptest::option::of(keys()))
-            .prop_map(|(name, size, spec, key)| Command::CreateVolume { name, size, spec, key }),
-        any::<(u128, u64, u128)>().prop_map(|(id, now_ms, authority)| Command::RenewCredentials {
-            id: uuid::Uuid::from_u128(id),
-            now_ms,
-            authority: crate::model::AuthorityId(uuid::Uuid::from_u128(authority)),
-        }),
-        (volume_ids(), any::<[u8; 16]>(), keys())
-            .prop_map(|(volume, former, key)| Command::ChangeVolumeKey { volume, former, key }),
-        (any::<u64>(), ".*", ".*", ".*").prop_map(|(at_ms, user, host, change)| {
-            Command::RecordChange(crate::model::AuditEntry { at_ms, user, host, change })
-        }),
-        (volume_ids(), any::<bool>())
-            .prop_map(|(volume, force)| Command::DeleteVolume { volume, force }),
-        any::<u32>().prop_map(Command::SetVotersMax),
-        (".*", any::<u32>()).prop_map(|(owner, ttl_ms)| Command::OpenSession { owner, ttl_ms }),
-        n().prop_map(|id| Command::CloseSession(SessionId(id))),
-        proptest::collection::vec(n().prop_map(SessionId), 0..3).prop_map(Command::ExpireSessions),
-        (id(), n(), writer(), any::<Option<u64>>()).prop_map(
-            |(volume, session, writer, former)| {
-                let (session, former) = (SessionId(session), former.map(Epoch));
-                Command::LockVolume { volume, session, writer, former }
-            }
-        ),
-        (id(), n(), n()).prop_map(|(volume, session, epoch)| {
-            Command::RelockVolume { volume, session: SessionId(session), epoch: Epoch(epoch) }
-        }),
-        (id(), n(), any::<Option<u64>>()).prop_map(|(volume, e, swept_snapshots)| {
-            Command::UnlockVolume { volume, epoch: Epoch(e), swept_snapshots }
-        }),
-        (id(), n(), n()).prop_map(|(volume, epoch, count)| {
-            Command::ReserveINodes { volume, epoch: Epoch(epoch), count }
-        }),
-        (id(), windows()).prop_map(|(volume, window)| Command::CommitWindow { volume, window }),
-        (id(), heads()).prop_map(|(volume, head)| Command::CommitHead { volume, head }),
-        Just(Command::ForgetLostVolumes),
-        tokens().prop_map(Command::CreateToken),
-        tokens().prop_map(|it| Command::UseToken { token: it.id, now_ms: it.created_ms }),
-        tokens().prop_map(|it| Command::RevokeToken(it.id)),
-        client_commands(),
-        writer_commands(),
-        csi_commands(),
-    ]
-}
-
-fn csi_commands() -> impl Strategy<Value = Command> {
-    (volumes(), tasks(), any::<usize>()).prop_map(|(it, task, kind)| {
-        let (version, id, session) = (it.content_version(), it.inode_index, SessionId(7));
-        let forwarding = crate::model::Forwarding {
-            id,
-            keeper: it.last_snapshot_id,
-            map: id,
-            length: 1,
-            sources: 2,
-            targets: it.size,
-        };
-        let Volume { id: volume, name, size, epoch, last_snapshot_id: snapshot, tenancy, .. } = it;
-        let (spec, source) = (Some(it.block_spec), Some((volume, snapshot)));
-        let settings = vec![crate::model::VolumeSetting::Iops(size)];
-        let (request, step) = (WriterRequestId(size), crate::model::Step::Ready);
-        let all = [
-            Command::Provision(Box::new(crate::model::Provision {
-                name,
-                size,
-                spec,
-                source,
-                settings,
-                tenancy: tenancy.clone(),
-                key: it.key,
-                as_of: Some(size),
-            })),
-            tenancy.map_or(Command::WantLock(volume), |tenancy| Command::SetTenancy {
-                volume,
-                tenancy,
-            }),
-            Command::RetireVolume { volume, kept: [snapshot].into(), now_ms: size },
-            Command::RetireSnapshot { volume, snapshot },
-            Command::EvictWriter { volume, epoch },
-            Command::WantLock(volume),
-            Command::ShareVolume { volume, session: SessionId(7) },
-            Command::MarkComplete(volume),
-            Command::LockAnyVolume { volume, session, writer: None, former: Some(epoch) },
-            Command::PinAnySnapshot { volume, snapshot, session },
-            Command::SetVolumeDefaults(defaults()),
-            Command::Cool { elapsed_ms: size },
-            Command::RaiseFormat { volume, epoch, format: crate::model::VolumeFormat::New },
-            Command::BeginCompaction(volume),
-            Command::EndCompaction { volume, id, forwarding: Some(forwarding) },
-            Command::RecoverForwardings { volume, found: vec![forwarding], is_complete: true },
-            Command::MarkSwept { volume, version },
-            Command::LockPlacedVolume { volume, session, writer: None, former: Some(epoch) },
-            Command::ReportSite(volume, epoch, WriterSite { host: Some("a".to_owned()) }),
-            Command::MoveHomes(RingVersion(size), [(volume, None)].into()),
-            Command::RecordFindings(vec![(volume, findings(size))]),
-            Command::AcknowledgeLoss(volume),
-            Command::CutLog(volume),
-            Command::AgeHistory { elapsed_ms: size, now: 7 },
-            Command::ShortenHistory(volume, Shortening::PointsFrom(snapshot)),
-            Command::Rewind { volumes: vec![(volume, epoch, Past::Second(size))], now: 7 },
-            Command::EndReplay { volume, epoch, result: Err("why".to_owned()), now: 7 },
-            Command::ReportStore(PeerId(uuid::Uuid::nil()), STORE),
-            Command::ReportCutLog(volume, Epoch(size)),
-            Command::ReportStall(volume, Epoch(size), true),
-            Command::RecordSpace { volume, all: size, own: vec![(snapshot, size)] },
-            Command::AskSeveralWriters { volumes: vec![volume], task },
-            Command::TakeStep { volume, epoch, request, group: vec![volume], step },
-        ];
-        all[kind % all.len()].clone()
-    })
-}
-
-fn tokens() -> impl Strategy<Value = Token> {
-    any::<(u128, u64, u64, u32)>().prop_map(|(id, created_ms, expires_ms, uses)| Token {
-        id: TokenId(uuid::Uuid::from_u128(id)),
-        created_ms,
-        expires_ms,
-        uses,
-    })
-}
-
-/// Commands about snapshots and clones that any client may send.
-fn client_commands() -> impl Strategy<Value = Command> {
-    let id = volume_ids;
-    let n = any::<u64>;
-    let maybe = || proptest::option::of(any::<u64>());
-    prop_oneof![
-        (".*", ".*").prop_map(|(name, to)| Command::RenameVolume { name, to }),
-        (id(), n(), ".*").prop_map(|(volume, snapshot, name)| {
-            Command::CloneVolume { volume, snapshot: SnapshotId(snapshot), name }
-        }),
-        (id(), maybe(), n(), maybe()).prop_map(|(volume, epoch, size, request)| {
-            let (epoch, request) = (epoch.map(Epoch), request.map(WriterRequestId));
-            Command::ResizeVolume { volume, epoch, size, request }
-        }),
-        (id(), n(), any::<bool>()).prop_map(|(volume, snapshot, force)| {
-            Command::DeleteSnapshot { volume, snapshot: SnapshotId(snapshot), force }
-        }),
-        (id(), n(), n()).prop_map(|(volume, snapshot, session)| {
-            let (snapshot, session) = (SnapshotId(snapshot), SessionId(session));
-            Command::PinSnapshot { volume, snapshot, session }
-        }),
-        (proptest::collection::vec(id(), 0..3), tasks())
-            .prop_map(|(volumes, task)| Command::AskWriters { volumes, task }),
-        n().prop_map(|request| Command::WithdrawRequest { request: WriterRequestId(request) }),
-    ]
-}
-
-/// Commands about snapshots and clones that only a volume's writer sends.
-fn writer_commands() -> impl Strategy<Value = Command> {
-    let id = volume_ids;
-    let n = any::<u64>;
-    let epoch = || any::<u64>().prop_map(Epoch);
-    let request = || proptest::option::of(any::<u64>().prop_map(WriterRequestId));
-    prop_oneof![
-        (id(), epoch(), ".*", n(), n(), request()).prop_map(
-            |(volume, epoch, name, size, created_ms, request)| {
-                Command::CommitSnapshot { volume, epoch, name, size, created_ms, request }
-            }
-        ),
-        (id(), epoch(), n()).prop_map(|(volume, epoch, snapshot)| {
-            Command::RestoreSnapshot { volume, epoch, snapshot: SnapshotId(snapshot) }
-        }),
-        (id(), epoch(), request()).prop_map(|(volume, epoch, request)| Command::CommitFlattened {
-            volume,
-            epoch,
-            request
-        }),
-        (id(), epoch(), n(), ".*").prop_map(|(volume, epoch, request, error)| {
-            Command::RejectRequest { volume, epoch, request: WriterRequestId(request), error }
-        }),
-    ]
 }
 
 pub(super) fn outcomes() -> impl Strategy<Value = Outcome> {
