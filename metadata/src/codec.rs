@@ -10,6 +10,7 @@ use minicbor::encode::write::Writer;
 use minicbor::{Decode, Encode};
 use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
+#[cfg(feature = "member")]
 pub(crate) use torus_metadata_core::codec::encode;
 
 /// The messages of a gRPC method: `E` is sent, `D` is received.

@@ -107,7 +107,7 @@ pub fn log(criterion: &mut Criterion) {
             if log.blocks_left() < 2 {
                 let window = WindowBlocks {
                     first: next,
-                    peers: vec![Vec::new(); 64],
+                    peers: vec![vec![torus_blockstore::PeerId::decode([1; 16])]; 64],
                     ..WindowBlocks::default()
                 };
                 next = window.end();

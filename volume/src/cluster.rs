@@ -341,6 +341,7 @@ impl Cluster {
             wanted.extend(holders);
             wanted.sort_unstable();
             wanted.dedup();
+            assert!(!wanted.is_empty(), "{} would count as stored on no peer", block.block);
             let failed = self.seal_on(block, &wanted).await?;
             if failed.is_empty() {
                 return Ok(wanted);

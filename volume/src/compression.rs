@@ -1,11 +1,14 @@
 //! Compresses pages into [frames](Frame), and decides when that is worth trying.
 //! `docs/decisions/compression.md` has the reasons.
 
+mod frames;
+
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use bytes::Bytes;
 
+pub(crate) use self::frames::{Frames, Original};
 use crate::record::{FRAME_PAGES, Frame};
 
 /// Frames that a task makes before it lets others run. That takes about half a millisecond.

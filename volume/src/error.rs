@@ -24,6 +24,12 @@ pub enum Error {
          whatever uses the volume"
     )]
     WentBack,
+    /// The writer has found that one of its invariants is broken, and has stopped. Flushed writes are kept.
+    #[error(
+        "the volume was stopped to protect its data, because of a bug in Torus ({message}); serve or attach it again, \
+         and report this message"
+    )]
+    Bug { message: String },
     /// The metadata service refuses this writer.
     #[error("the metadata service refused the writer")]
     Refused(#[source] Refusal),

@@ -5,10 +5,9 @@
 //! the content of every unsealed block in memory. So reads of these blocks need no peer, and a
 //! block whose peers fail can be stored on others.
 //!
-//! Invariants: every record is returned once, in order; a sealed block takes no more records;
-//! [`durable`](Log::durable) never passes a record that is not yet on the disks of all peers of its
-//! block.
+//! [`Log::check`] has its invariants.
 
+mod check;
 mod encode;
 mod timekeeper;
 
@@ -19,6 +18,7 @@ use torus_blockstore::{
     Append, BlockIndex, BlockKind, BlockRef, Epoch, INodeIndex, Payload, PeerId, Seal, VolumeId,
     joined_crc,
 };
+use torus_metadata_core::Head;
 
 use self::encode::Encoded;
 pub(crate) use self::encode::encode;
@@ -148,6 +148,9 @@ impl Log {
 
     /// Adds the blocks of a committed window.
     pub(crate) fn add_window(&mut self, window: WindowBlocks) {
+        let used = self.blocks_left.back().map(|(index, _)| *index).or(self.last.map(|it| it.0));
+        assert!(used < Some(window.first), "a window begins at {:?}, in the log", window.first);
+        assert!(window.peers.iter().all(|peers| !peers.is_empty()), "a block has no peers");
         let first = window.first.0;
         let blocks = window.peers.into_iter().zip(first..);
         self.blocks_left.extend(blocks.map(|(peers, index)| (BlockIndex(index), peers)));
@@ -203,6 +206,16 @@ impl Log {
     /// End of the last record: block and offset.
     pub(crate) fn end(&self) -> Option<(BlockIndex, u32)> {
         self.last
+    }
+
+    /// Whether no record follows the head.
+    pub(crate) fn ends_before(&self, head: &Head) -> bool {
+        self.last.is_none_or(|(last, _)| last < head.position.block)
+    }
+
+    /// Whether it has a block for another record.
+    pub(crate) fn takes_records(&self) -> bool {
+        !self.blocks_left.is_empty() || self.open.back().is_some_and(|block| block.seal.is_none())
     }
 
     /// The last block of the sealed prefix of the log.
@@ -308,6 +321,7 @@ impl Log {
     /// All peers of the block have its bytes up to `end`; with `sync`, on disk.
     pub(crate) fn acknowledged(&mut self, index: BlockIndex, end: u32, sync: bool) {
         if let Some(block) = self.open_block(index) {
+            assert!(end <= block.length, "{} has no byte {end} to acknowledge", block.block);
             let newly = end.saturating_sub(block.acknowledged);
             block.acknowledged = block.acknowledged.max(end);
             if sync {
@@ -321,6 +335,7 @@ impl Log {
     /// The block is sealed and durable on all its peers.
     pub(crate) fn sealed(&mut self, index: BlockIndex) {
         if let Some(block) = self.open_block(index) {
+            assert!(block.seal.is_some(), "{} is sealed, but takes records", block.block);
             block.sealed = true;
             let end = block.length;
             self.acknowledged(index, end, true);
@@ -455,6 +470,7 @@ impl OpenBlock {
 
     /// Adds a record and appends its bytes to `pieces`.
     fn add_record(&mut self, sequence: u64, record: Encoded, batch: Batch, pieces: &mut Payload) {
+        assert!(self.seal.is_none(), "{} is closed, but gets a record", self.block);
         let Encoded { header, crcs, first } = record;
         self.last_record = self.length;
         self.saved += first.saved(batch.pages as u32);

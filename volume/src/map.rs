@@ -6,10 +6,10 @@
 //! queued until the leaf is loaded, so writes never wait for the map. A lookup is possible when
 //! [`ready`](Map::ready) returns true.
 //!
-//! Invariants: if a leaf is in memory, so are the parts of the block table that it refers to. A
-//! page counts as live in its new block as soon as it is mapped. It stops counting in its old block
-//! when its leaf is loaded, or its [patch](patching) is merged. So live counts are never too low.
+//! A page counts as live in its new block as soon as it is mapped. It stops counting in its old block when its leaf is
+//! loaded, or its [patch](patching) is merged. So live counts are never too low. [`Map::check`] asserts that.
 
+mod check;
 mod eviction;
 mod loading;
 mod patch;

@@ -31,7 +31,7 @@ use crate::request::Request;
 use crate::retry::in_time;
 use crate::session::{Held, Lease, keep, open_session};
 use crate::status::Status;
-use crate::writer::{Start, Writer};
+use crate::writer::{Phase, Start, Writer};
 use crate::{Error, OpenError, Options, Volume};
 
 /// INode indexes that an opener reserves: one for the log generation, the rest for checkpoints.
@@ -153,7 +153,7 @@ async fn start(
         window,
         inodes,
         status: status.clone(),
-        stopped: None,
+        phase: Phase::Open,
         metadata: volume,
         groups: services.groups.clone(),
     };
@@ -189,12 +189,14 @@ fn spawn_writer(
     if options.attracts_home {
         reports.spawn(cluster.clone().keep_site_known(followed.newest.clone()));
     }
-    let mut writer = Writer::new(cluster, options, start, lost);
+    let writer = Writer::new(cluster, options, start, lost);
     tokio::spawn(async move {
-        let closer = writer.run(requests, &mut followed).await;
+        let closed = writer.serve(requests, &mut followed).await;
         drop(reports);
-        // The caller may be gone; the volume is closed all the same.
-        let _ = closer.send(writer.release().await);
+        if let Some((writer, closer)) = closed {
+            // The caller may be gone; the volume is closed all the same.
+            let _ = closer.send(writer.release().await);
+        }
     });
     sender
 }

@@ -16,7 +16,7 @@ use crate::open::{QUEUE, cipher, find, find_snapshot};
 use crate::record::PAGE;
 use crate::session::{Held, Lease, keep, open_session, pin_command};
 use crate::status::Status;
-use crate::writer::{Start, Writer};
+use crate::writer::{Phase, Start, Writer};
 use crate::{Error, OpenError, Options, Volume};
 
 /// How a range changed between two snapshots.
@@ -93,19 +93,18 @@ async fn pin_and_start(
         window: WindowBlocks::default(),
         inodes: Vec::new(),
         status: status.clone(),
-        stopped: Some(Error::ReadOnly),
+        phase: Phase::ReadOnly,
         metadata: volume.clone(),
         groups: services.groups.clone(),
     };
     let (sender, requests) = mpsc::channel(QUEUE);
-    let mut task = Writer::new(cluster, options, start, lost);
+    let task = Writer::new(cluster, options, start, lost);
     let meta = Arc::clone(&services.meta);
     tokio::spawn(async move {
-        let closer = task.run(requests, &mut followed).await;
-        drop(task);
+        let closer = task.serve(requests, &mut followed).await.map(|(_, closer)| closer);
         // If this fails, the session expires. The caller may be gone.
         let _ = meta.execute(Command::CloseSession(session)).await;
-        let _ = closer.send(Ok(()));
+        let _ = closer.map(|closer| closer.send(Ok(())));
     });
     Ok(Volume::new(volume, sender, status, Some(snapshot.created_ms)))
 }

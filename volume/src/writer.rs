@@ -1,41 +1,52 @@
 //! The task that owns an open volume.
 //!
-//! The task owns the log, the map and the buffer of writes, so none of them has a lock. Its loop
-//! waits for the next event, changes the state accordingly, and then starts whatever can be done
-//! next ([`pump`](Writer::pump)). [`Event`] lists them. Up to 128 requests are taken at once.
+//! The task owns the log, the map and the buffer of writes, so none of them has a lock. Its loop waits for the next
+//! [`Event`], hands it to the part that it concerns ([`step`](Writer::step)), and then starts whatever can be done next
+//! ([`pump`](Writer::pump)). Up to 128 requests are taken at once.
 //!
 //! No event waits for I/O. After each one:
 //!
-//! - The buffer has the newest data of each page that is not in a record yet. For all other pages,
-//!   the map points to it.
-//! - Each request is answered, or kept in the file that says what it waits for (see below).
-//! - Everything that is due and possible has been started. The rest becomes possible when a started
-//!   operation ends, or is tried again at the next tick.
+//! - The buffer has the newest data of each page that is not in a record yet. For all other pages, the map points to it.
+//! - Each request is answered, or kept by the part that knows what it waits for.
+//! - Everything that is due and possible has been started. The rest becomes possible when a started operation ends, or is
+//!   tried again at the next tick.
 //!
-//! A snapshot is served in the same way, but takes no changes. Neither does a volume that has
-//! [failed](Writer::fail): it serves reads until it is closed.
+//! The writer consists of *parts*. Each has private state. It gets the [`Context`] and whatever else it needs as
+//! parameters, and returns what concerns other parts. Only the first four files have an `impl Writer`; they connect the parts.
 //!
 //! | file | decides |
 //! |---|---|
-//! | `admission` | which writes are accepted, and which wait for the buffer or for space |
+//! | `event` | which part takes an event |
+//! | `requests` | what happens to a request of a handle, or of another client |
+//! | `pump` | in which order the parts work |
+//! | `check` | which invariants hold between events |
+//! | `rules` | the life cycle, and when the writer may append, move, checkpoint and collect |
+//! | `context`, `operations` | what all parts share: the cluster, the log, the map, and the I/O in progress |
+//! | `admission`, `space`, `unaligned` | which writes wait for the buffer, for space or for a read |
 //! | `flush` | when buffered writes are sent, and when a flush is answered |
 //! | `flight`, `seals` | how much may be on its way to the peers, and when full blocks are sealed |
 //! | `windows` | where the log continues, also after a peer was lost |
 //! | `checkpoints` | when the map is stored, and when a snapshot is taken |
 //! | `history` | which log is kept, which time its writes have, and when a point is taken |
 //! | `lookup`, `paging` | where a read finds its data, and which parts of the map are in memory |
-//! | `tasks`, `group`, `flatten`, `resize` | what other clients request |
-//! | `collect`, `copies`, `reclaim`, `sweep` | which blocks are copied and deleted |
+//! | `tasks`, `group`, `flatten`, `resize` | how the requests of other clients proceed |
+//! | `collect`, `copies`, `reclaim` | which blocks are copied and deleted |
 //! | `adopting`, `scans` | when the map follows a compaction; what is read ahead or put in order |
 //!
-//! **What this costs.** One volume uses at most one core for everything but reads from peers, which
-//! their callers fetch. All these files are asked after every event, so what they check each
-//! time must not depend on the size of the volume. A slow step delays all requests to the volume.
+//! To add a behaviour, give its state to a part. If it does I/O, add an [`Event`] for the result, and start it with
+//! [`Operations`](operations::Operations). If it depends on the state of other parts, add a row to [`rules`]. Call it from
+//! `pump` or `tick`, and test it with a script in `event/tests.rs`.
+//!
+//! **What this costs.** One volume uses at most one core for everything but reads from peers, which their callers fetch. All
+//! parts are asked after every event, so what they check each time must not depend on the size of the volume. A slow step
+//! delays all requests to the volume.
 
 mod admission;
 mod adopting;
+mod check;
 mod checkpoints;
 mod collect;
+mod context;
 mod copies;
 mod event;
 mod flatten;
@@ -45,14 +56,17 @@ mod group;
 mod history;
 mod lookup;
 mod metering;
+mod operations;
 mod paging;
+mod pump;
 mod reads;
 mod reclaim;
+mod requests;
 mod resize;
+mod rules;
 mod scans;
 mod seals;
 mod space;
-mod sweep;
 mod tasks;
 mod unaligned;
 mod windows;
@@ -61,24 +75,22 @@ use std::time::Duration;
 
 #[cfg(feature = "bench")]
 pub(crate) use checkpoints::ENCODED_AT_ONCE;
-pub(crate) use collect::{read_whole, try_read_whole};
-use futures::FutureExt;
-use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{mpsc, oneshot};
+use torus_base::{Panic, catch_panic};
 use torus_blockstore::INodeIndex;
 use torus_metadata_core::{Command, Followed, Head, LogPosition, Volume as Metadata};
 
-use self::event::Event;
+use self::context::Context;
+use self::event::{Event, EventKind};
+pub(crate) use self::rules::Phase;
 use crate::cluster::Cluster;
-use crate::format::{Present, Writing, wanted_format};
+use crate::format::Present;
 use crate::groups::Groups;
 use crate::journal::Journal;
 use crate::log::{Identity, Log, Timekeeper, WindowBlocks};
 use crate::map::Map;
-use crate::record::PAGE;
 use crate::recovery::Tail;
-use crate::request::{Info, Reply, Request};
+use crate::request::{Reply, Request};
 use crate::status::Status;
 use crate::table::short_length;
 use crate::{Error, Options};
@@ -86,10 +98,8 @@ use crate::{Error, Options};
 /// Interval of periodic work: checkpoints of old logs, dead blocks, sweeps of peers.
 const TICK: Duration = Duration::from_secs(5);
 
-/// How long closing waits for a sweep.
-const SWEEP_PATIENCE: Duration = Duration::from_secs(1);
-/// How often a writer asks for a higher format, in ticks.
-const FORMAT_TICKS: u32 = 12;
+/// How long closing waits for a sweep. A peer repeats one that was cut short.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The initial state.
 pub(crate) struct Start {
@@ -107,8 +117,8 @@ pub(crate) struct Start {
     pub(crate) window: WindowBlocks,
     pub(crate) inodes: Vec<INodeIndex>,
     pub(crate) status: Status,
-    /// [`Error::ReadOnly`] for a snapshot.
-    pub(crate) stopped: Option<Error>,
+    /// [`Phase::Open`], or [`Phase::ReadOnly`] for a snapshot.
+    pub(crate) phase: Phase,
     /// The volume's metadata when it was locked.
     pub(crate) metadata: Metadata,
     pub(crate) groups: Groups,
@@ -116,36 +126,30 @@ pub(crate) struct Start {
 
 /// The task that owns an open volume.
 pub(crate) struct Writer {
-    cluster: Cluster,
-    log: Log,
-    map: Map,
-    buffer: flush::Buffer,
-    flight: flight::Flight,
-    seals: seals::Seals,
-    events: FuturesUnordered<BoxFuture<'static, Event>>,
+    phase: Phase,
+    /// The request to close the volume. It is answered when the lock is released.
+    closer: Option<Reply<()>>,
+    cx: Context,
     admission: admission::Admission,
+    space: space::FreeSpace,
+    buffer: flush::Buffer,
     windows: windows::Windows,
     checkpoints: checkpoints::Checkpoints,
+    history: history::HistoryState,
     paging: paging::Paging,
     tasks: tasks::Tasks,
+    group: group::Group,
+    flattening: flatten::Flattening,
+    resizing: resize::Resizing,
     collector: collect::Collector,
     reclaimer: reclaim::Reclaimer,
     adopting: adopting::Adopting,
     scans: scans::Scans,
-    history: history::Keeping,
-    options: Options,
+    metering: Option<metering::Metering>,
     format: Present,
     is_first_writer: bool,
-    is_raising_format: bool,
     /// How long the volume has been open.
     ticks: u32,
-    /// Whether closing waits for a sweep. A peer repeats one that was cut short.
-    awaits_sweep: bool,
-    metering: Option<metering::Metering>,
-    status: Status,
-    /// Why the volume takes no changes: it has failed, or it is a snapshot.
-    stopped: Option<Error>,
-    closing: Option<Reply<()>>,
 }
 
 impl Writer {
@@ -156,82 +160,88 @@ impl Writer {
         start: Start,
         lost: impl Future<Output = Error> + Send + 'static,
     ) -> Self {
-        let mut buffer = flush::Buffer::default();
-        start.tail.iter().for_each(|tail| tail.replay(&mut buffer.writes));
         let windows = windows::Windows::new(&start.window);
         let mut checkpoints = checkpoints::Checkpoints::new(start.head, start.inodes, options);
         if start.is_map_ahead {
             checkpoints.recovered_from(start.metadata.head.clone());
         }
-        let mut tasks = tasks::Tasks::default();
-        tasks.group.groups = start.groups;
         let mut log = Log::new(cluster.identity, cluster.cipher.clone());
         log.add_window(start.window);
         log.time = start.time;
         let mut map = start.map;
         map.table.track_short(short_length(cluster.identity.block_size));
         let mut writer = Self {
+            phase: start.phase,
+            closer: None,
             metering: options.meter.clone().map(|meter| metering::Metering::new(meter, &map)),
-            flight: flight::Flight::new(options.buffer_bytes / 2),
-            seals: seals::Seals::new(options.buffer_bytes, cluster.identity.block_size),
-            cluster,
-            log,
-            map,
-            buffer,
-            events: FuturesUnordered::new(),
+            cx: Context::new(cluster, options.clone(), start.status, log, map),
             admission: admission::Admission::new(options.buffer_bytes),
+            space: space::FreeSpace::new(),
+            buffer: flush::Buffer::with_tail(start.tail.as_ref()),
             windows,
             checkpoints,
+            history: history::HistoryState::default(),
             paging: paging::Paging::new(options.map_bytes),
-            tasks,
+            tasks: tasks::Tasks::default(),
+            group: group::Group::new(start.groups),
+            flattening: flatten::Flattening::default(),
+            resizing: resize::Resizing::default(),
             collector: collect::Collector::default(),
             reclaimer: reclaim::Reclaimer::new(&start.metadata),
             adopting: adopting::Adopting::default(),
             scans: scans::Scans::default(),
-            history: history::Keeping::default(),
-            options: options.clone(),
             format: Present::of(&start.metadata),
             is_first_writer: start.is_first_writer,
-            is_raising_format: false,
             ticks: 0,
-            awaits_sweep: true,
-            status: start.status,
-            stopped: start.stopped,
-            closing: None,
         };
-        if writer.stopped.is_none() {
+        if writer.phase.takes_changes() {
             writer.follow_history(&start.metadata);
         }
-        if let Some(mut journal) = start.journal {
-            // Some of these writes may be in the log already. One stamp for all keeps any second from ending among them.
-            writer.stamp();
-            journal.replay(&mut writer.buffer.writes, writer.status.size().div_ceil(PAGE.into()));
+        if let Some(journal) = start.journal {
+            writer.buffer.replay(&writer.cx, journal);
             if !start.is_map_ahead {
-                journal.log_committed();
+                writer.buffer.log_committed();
             }
-            writer.buffer.journal = Some(journal);
         }
-        writer.checkpoints.include(&writer.buffer.writes);
-        writer.start(lost, Event::LockLost);
+        writer.checkpoints.include(writer.buffer.writes());
+        writer.cx.operations.start(lost, Event::LockLost);
         writer
     }
 
-    /// Serves requests until the volume is closed, and returns the request to close it. Dropping the
-    /// request channel closes it too.
-    pub(crate) async fn run(
-        &mut self,
+    /// Serves requests until the volume is closed, and returns the request to close it. Dropping the request channel
+    /// closes it too.
+    ///
+    /// `None` if an invariant is broken. The writer then ends like a crashed process, and leaves other volumes alone:
+    /// the next opener recovers its log and its journal.
+    pub(crate) async fn serve(
+        mut self,
         mut requests: mpsc::Receiver<Request>,
+        followed: &mut Followed,
+    ) -> Option<(Self, Reply<()>)> {
+        match catch_panic(self.run(&mut requests, followed)).await {
+            Ok(closer) => Some((self, closer)),
+            Err(Panic(message)) => {
+                let error = Error::Bug { message };
+                tracing::error!(volume = %self.cx.volume(), %error, "the volume failed");
+                self.cx.status.fail(error);
+                None
+            }
+        }
+    }
+
+    async fn run(
+        &mut self,
+        requests: &mut mpsc::Receiver<Request>,
         followed: &mut Followed,
     ) -> Reply<()> {
         let mut batch = Vec::new();
-        let mut open = true;
+        let mut has_handles = true;
         // Requests may have come while the volume was recovered.
         followed.newest.mark_changed();
         let mut tick = tokio::time::interval(TICK);
         tick.tick().await;
         loop {
-            // `events` is never empty: the wait for the loss of the lock is always in it. Rare
-            // events are polled first, so that busy clients cannot starve them.
+            // Rare events are polled first, so that busy clients cannot starve them.
             tokio::select! {
                 biased;
                 _ = tick.tick() => self.step(Event::Tick),
@@ -239,211 +249,107 @@ impl Writer {
                     let newest = followed.newest.borrow_and_update().clone();
                     self.step(Event::MetadataChanged(Box::new(newest)));
                 }
-                Some(event) = self.events.next() => self.step(event),
-                count = requests.recv_many(&mut batch, 128), if open => {
-                    open = count > 0;
-                    self.collector.note_requests();
+                Some(event) = self.cx.operations.next() => self.step(event),
+                count = requests.recv_many(&mut batch, 128), if has_handles => {
+                    has_handles = count > 0;
+                    self.cx.note_requests();
                     batch.drain(..).for_each(|request| self.step(Event::Request(request)));
-                    if !open && self.closing.is_none() {
+                    if !has_handles && self.closer.is_none() {
                         self.close(oneshot::channel().0);
                     }
                 }
             }
             self.pump();
-            if self.closing.is_some()
-                && (self.stopped.is_some() || self.is_idle())
-                && let Some(closer) = self.closing.take()
-            {
+            let is_over =
+                !self.phase.takes_changes() || (self.phase.is_closing() && self.is_idle());
+            if let Some(closer) = self.closer.take_if(|_| is_over) {
                 self.count_space();
                 return closer;
             }
         }
     }
 
-    /// Frees the lock after [`run`](Self::run). Returns the error if the volume has failed.
+    /// Frees the lock after [`serve`](Self::serve). Returns the error if the volume has failed.
     pub(crate) async fn release(mut self) -> Result<(), Error> {
-        match self.stopped {
-            Some(error) => Err(error),
-            None => {
-                // The head moves behind all windows, so that the next writer has nothing to recover.
-                let Identity { volume, inode, epoch, .. } = self.cluster.identity;
-                let position = LogPosition { inode, block: self.windows.end, offset: 0 };
-                if let Err(error) = self.cluster.check_past(None).await {
-                    self.fail(error.clone());
-                    return Err(error);
-                }
-                self.cluster.commit_head(Head { position, epoch, ..self.checkpoints.head }).await?;
-                let swept_snapshots = self.reclaimer.swept_snapshots();
-                let unlock = Command::UnlockVolume { volume, epoch, swept_snapshots };
-                self.buffer.journal.as_mut().map(Journal::close);
-                self.cluster.execute(unlock).await?;
-                Ok(())
-            }
+        if let Some(error) = self.phase.error() {
+            return Err(error);
         }
-    }
-
-    /// Starts an operation. Its result comes back as an event.
-    fn start<T>(
-        &self,
-        operation: impl Future<Output = T> + Send + 'static,
-        event: impl FnOnce(T) -> Event + Send + 'static,
-    ) {
-        self.events.push(operation.map(event).boxed());
-    }
-
-    fn request(&mut self, request: Request) {
-        match request {
-            Request::Read { .. }
-            | Request::Mapped { .. }
-            | Request::Places { .. }
-            | Request::Leaves { .. } => self.look_up(request),
-            Request::SkipHoles { page, reply } => _ = reply.send(self.skip_holes(page)),
-            Request::Info { reply } => {
-                let log = self.checkpoints.uncovered(self.log.written());
-                // The requester may be gone.
-                let _ = reply.send(Ok(Info::of(&self.map, log)));
-            }
-            Request::Cluster { reply } => _ = reply.send(Ok(Box::new(self.cluster.clone()))),
-            Request::Close { reply } => self.close(reply),
-            // Dropped, as all other requests of a volume that takes no changes.
-            _ if self.stopped.is_some() => {}
-            Request::CheckFences { reply } => self.check_fences(reply),
-            Request::Flush { reply } => self.buffer.flush(reply),
-            Request::Checkpoint { reply } => self.checkpoint(reply),
-            Request::Snapshot(snapshot) => self.snapshot(snapshot),
-            Request::Flatten { requester } => self.flatten(requester),
-            Request::Reclaim { reply } => self.reclaimer.wait(reply),
-            Request::Write { .. } | Request::Zero { .. } | Request::Resize { .. } => {
-                self.accept_or_queue(request);
-            }
+        if let Err(error) = self.cx.cluster.check_past(None).await {
+            self.fail(error.clone());
+            return Err(error);
         }
-    }
-
-    /// Starts whatever can be done next, and answers the requests that are done.
-    fn pump(&mut self) {
-        if self.stopped.is_none() {
-            self.accept_waiting();
-            self.continue_flushes();
-            self.extend_windows();
-            self.check_window();
-            self.continue_shrink();
-            self.continue_flatten();
-            self.join_group();
-            self.continue_adoption();
-            self.continue_ordering();
-            self.continue_history();
-            self.continue_checkpoints();
-            self.collect_garbage();
-            self.continue_seals();
-            self.reclaim_space();
-        }
-        self.show_room();
-        self.start_loads();
-    }
-
-    /// Periodic work.
-    fn tick(&mut self) {
-        // Only a checkpoint shows the peers what is lost, and what was overwritten since.
-        let has_loss = self.cluster.view.read().volume(self.cluster.identity.volume, |it| {
-            it.loss().is_some_and(|loss| !loss.is_acknowledged)
-        });
-        self.checkpoints.tick(self.map.table.has_dead() || has_loss == Some(true));
-        self.checkpoints.is_due |= self.admission.space.cools_early && self.admission.is_waiting();
-        self.windows.is_check_due = true;
-        if let Some(metering) = &self.metering {
-            metering.note_complaints(self.cluster.pool.complaints(self.cluster.identity.volume));
-        }
-        self.flight.restart();
-        self.reclaimer.tick();
-        self.collector.tick();
-        self.paging.tick();
-        self.adopting.tick();
-        self.ticks += 1;
-        if self.stopped.is_none() && self.closing.is_none() {
-            self.map.tidy_patches();
-            self.tick_history();
-            if self.ticks.is_multiple_of(FORMAT_TICKS) {
-                self.raise_format();
-            }
-        }
-        if self.checkpoints.waits_for_branches && !self.checkpoints.is_running() {
-            self.rewrite_sparse_inodes();
-        }
-        self.count_space();
-        self.buffer.journal.as_mut().map(Journal::tick);
-    }
-
-    /// Whether work that no client has asked for may change the map.
-    fn can_tidy(&self) -> bool {
-        self.can_append() && self.closing.is_none() && !self.checkpoints.is_map_ahead
-    }
-
-    fn raise_format(&mut self) {
-        let writing = Writing {
-            is_first: self.is_first_writer,
-            has_compressed_tail: false,
-            open_for: TICK * self.ticks,
-        };
-        let wanted = wanted_format(&self.options, self.format, &self.map, writing);
-        if let Some(format) = wanted.filter(|_| !self.is_raising_format) {
-            self.is_raising_format = true;
-            // The writer learns of a lost lock in other ways.
-            self.start(self.cluster.clone().raise_format(format), |_| Event::FormatRaised);
-        }
-    }
-
-    fn count_space(&mut self) {
-        if let (Some(metering), None) = (&mut self.metering, &self.stopped) {
-            metering.count_space(&self.map);
-        }
+        // The head moves behind all windows, so that the next writer has nothing to recover.
+        let Identity { volume, inode, epoch, .. } = self.cx.cluster.identity;
+        let position = LogPosition { inode, block: self.windows.end(), offset: 0 };
+        let head = Head { position, epoch, ..self.checkpoints.head().clone() };
+        self.cx.cluster.commit_head(head).await?;
+        let swept_snapshots = self.reclaimer.swept_snapshots();
+        self.buffer.journal().map(Journal::close);
+        self.cx.cluster.execute(Command::UnlockVolume { volume, epoch, swept_snapshots }).await?;
+        Ok(())
     }
 
     fn close(&mut self, reply: Reply<()>) {
-        if let Some(Error::ReadOnly) = self.stopped {
-            self.status.set_unanswered(Error::Closed);
+        self.closer = Some(reply);
+        match self.phase {
+            Phase::Open | Phase::Closing => self.phase = Phase::Closing,
+            Phase::ReadOnly => return self.cx.status.set_unanswered(Error::Closed),
+            Phase::Failed(_) => return,
         }
-        self.closing = Some(reply);
-        self.collect_last();
+        let space = self.refresh_space();
+        let inputs = self.collector_inputs();
+        self.collector.close(&self.cx, space, inputs);
         self.reclaimer.close();
-        self.start(tokio::time::sleep(SWEEP_PATIENCE), |()| Event::SweepOverdue);
+        self.cx.operations.wake_after(SWEEP_TIMEOUT, Event::SweepOverdue);
     }
 
     /// Whether everything is stored and nothing is in progress.
     fn is_idle(&self) -> bool {
-        self.buffer.writes.is_empty()
-            && self.admission.is_idle()
+        let is_running = |kind| self.cx.operations.is_running(kind);
+        self.buffer.writes().is_empty()
+            && !self.admission.is_waiting()
+            && !is_running(EventKind::PagesMerged)
             && self.windows.are_committed()
-            && self.checkpoints.are_complete(self.log.written())
+            && self.checkpoints.are_complete(&self.cx.log)
             && !self.collector.is_busy()
             && !self.reclaimer.is_deleting()
-            && !(self.awaits_sweep && self.reclaimer.is_sweeping())
-            && self.log.open_blocks() == 0
+            && !(self.reclaimer.is_sweeping() && is_running(EventKind::SweepOverdue))
+            && self.cx.log.open_blocks() == 0
     }
 
-    /// The volume can take no more changes. All requests that wait are dropped, and so fail with
-    /// this error.
+    /// The volume can take no more changes. All requests that wait are dropped, and so fail with this error.
     fn fail(&mut self, error: Error) {
         let error = match error {
             // The metadata has forgotten this writer.
-            Error::TakenOver { newest } if newest < self.cluster.identity.epoch => Error::WentBack,
+            Error::TakenOver { newest } if newest < self.cx.epoch() => Error::WentBack,
             other => other,
         };
-        tracing::error!(volume = %self.cluster.identity.volume, %error, "the volume failed");
-        if let (Error::WentBack, None, Some(journal)) =
-            (&error, &self.stopped, &mut self.buffer.journal)
+        tracing::error!(volume = %self.cx.volume(), %error, "the volume failed");
+        if matches!(error, Error::WentBack)
+            && self.phase.takes_changes()
+            && let Some(journal) = self.buffer.journal()
         {
             journal.give_up(crate::journal::new_writer());
         }
-        if matches!(self.stopped, None | Some(Error::ReadOnly)) {
-            self.status.fail(error.clone());
-            self.stopped = Some(error.clone());
+        if !matches!(self.phase, Phase::Failed(_)) {
+            self.cx.status.fail(error.clone());
+            self.phase = Phase::Failed(error.clone());
         }
         self.reclaimer.fail(&error);
-        self.admission.waiting.clear();
-        self.buffer.drop_flushes();
-        self.seals.clear();
+        self.admission.stop();
+        self.buffer.stop();
+        self.cx.drop_held_seals();
         self.checkpoints.stop();
+        self.group.stop();
         self.tasks.stop();
-        self.paging.parked.clear();
+        self.flattening.stop();
+        self.resizing.stop();
+        self.paging.stop();
+    }
+
+    fn count_space(&mut self) {
+        if let Some(metering) = self.metering.as_mut().filter(|_| self.phase.takes_changes()) {
+            metering.count_space(&self.cx.map);
+        }
     }
 }

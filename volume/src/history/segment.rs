@@ -9,9 +9,9 @@ use torus_metadata_core::{Clock, Snapshot};
 
 use crate::Error;
 use crate::cluster::Cluster;
+use crate::read::try_read_whole;
 use crate::record::{ClockRecord, Header, UNIT, decode_header};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
-use crate::writer::try_read_whole;
 
 /// Bytes that clients have written to a volume, and that they have trimmed or zeroed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -27,7 +27,7 @@ impl Harness {
         let mut log = Log::new(identity, None);
         log.add_window(WindowBlocks {
             first: BlockIndex(0),
-            peers: vec![Vec::new(); blocks],
+            peers: vec![vec![PeerId::decode([1; 16])]; blocks],
             ..WindowBlocks::default()
         });
         let map = Map::new(identity.volume, BlockSpec::default());
@@ -208,7 +208,7 @@ fn memory_of(pages: u64, page: impl Fn(u64) -> u64, run: u32) -> f64 {
     let blocks = pages as usize / 64;
     log.add_window(WindowBlocks {
         first: BlockIndex(0),
-        peers: vec![Vec::new(); blocks],
+        peers: vec![vec![PeerId::decode([1; 16])]; blocks],
         ..WindowBlocks::default()
     });
     let data = Bytes::from(vec![0; (run * PAGE) as usize]);

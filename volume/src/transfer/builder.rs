@@ -14,10 +14,10 @@ use crate::forwarding::marked;
 use crate::garbage::{GarbageLimit, Survey};
 use crate::log::Identity;
 use crate::map::Map;
+use crate::read::read_whole;
 use crate::record::{ExtentKind, PAGE, StoredPage};
 use crate::sweep::sweep_now;
 use crate::table::Entry;
-use crate::writer::read_whole;
 use crate::{Error, OpenError, Options, Services};
 
 /// Pages that are collected before blocks are made of them: as many as the largest block has.

@@ -23,6 +23,7 @@ use super::*;
 use crate::{Groups, KeyCost, OpenError, Options, PageCache, Services, VolumeKey, new_key, open};
 
 mod aging;
+mod bugs;
 mod compression;
 mod continuing;
 mod groups;

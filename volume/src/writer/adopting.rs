@@ -7,7 +7,8 @@ use std::time::Duration;
 use torus_blockstore::{INodeIndex, VolumeId};
 use torus_metadata_core::{Forwarding, Volume};
 
-use super::{Event, Writer};
+use super::context::Context;
+use super::event::{Event, EventKind};
 use crate::Aging;
 use crate::adoption::{Adoption, Need, NextRuns};
 use crate::checkpoint::LoadError;
@@ -16,20 +17,36 @@ use crate::forwarding::{Moves, marked};
 #[derive(Default)]
 pub(super) struct Adopting {
     running: Option<(VolumeId, INodeIndex, Adoption)>,
-    is_reading: bool,
-    /// Whether something has happened that may allow a step.
-    pub(super) is_due: bool,
+    is_due: bool,
     /// The last forwarding of each ancestor that was adopted.
     foreign: BTreeMap<VolumeId, INodeIndex>,
     /// While forwardings may be missing from the metadata, none is adopted: it must happen in order.
     is_suspended: bool,
-    /// Reads that have waited for such a forwarding must find it before it is dropped.
+    /// The delay after that. Reads that have waited for such a forwarding must find it before it is dropped.
     ticks_to_wait: u32,
 }
 
+/// Whose forwarding the map has adopted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Adopted {
+    Own,
+    OfAncestor,
+}
+
 impl Adopting {
+    /// Something has happened that may allow a step.
+    pub(super) fn wake(&mut self) {
+        self.is_due = true;
+    }
+
+    pub(super) fn is_due(&self, cx: &Context) -> bool {
+        let reads = [EventKind::MovesOpened, EventKind::MovesRead];
+        self.is_due && !reads.into_iter().any(|kind| cx.operations.is_running(kind))
+    }
+
     pub(super) fn metadata_changed(&mut self, volume: &Volume) {
-        (self.is_due, self.is_suspended) = (true, volume.compaction.lost_after.is_some());
+        self.is_due = true;
+        self.is_suspended = volume.compaction.lost_after.is_some();
         if self.is_suspended {
             self.ticks_to_wait = 2;
         }
@@ -39,92 +56,89 @@ impl Adopting {
         self.is_due = true;
         self.ticks_to_wait = self.ticks_to_wait.saturating_sub((!self.is_suspended).into());
     }
-}
 
-impl Writer {
-    pub(super) fn continue_adoption(&mut self) {
-        if !self.adopting.is_due
-            || self.adopting.is_reading
-            || !self.can_tidy()
-            || self.space().free == 0
-        {
-            return;
-        }
-        self.adopting.is_due = false;
-        let Some((volume, id, adoption)) = &mut self.adopting.running else {
-            return self.begin_adoption();
+    /// Takes the next step. Returns a result if that has completed a forwarding.
+    pub(super) fn step(&mut self, cx: &mut Context, is_flattening: bool) -> Option<Adopted> {
+        self.is_due = false;
+        let Some((volume, id, adoption)) = &mut self.running else {
+            self.begin(cx, is_flattening);
+            return None;
         };
-        let Aging { adopted_runs_max, adoption_pause, .. } = self.options.aging;
-        match adoption.step(&mut self.map, &self.cluster.cache, adopted_runs_max) {
+        let Aging { adopted_runs_max, adoption_pause, .. } = cx.options.aging;
+        match adoption.step(&mut cx.map, &cx.cluster.cache, adopted_runs_max) {
             Some(Need::Loads) => {}
-            Some(Need::Nothing) => self.start(pause(adoption_pause), |()| Event::AdoptionDue),
+            Some(Need::Nothing) => {
+                cx.operations.start(pause(adoption_pause), |()| Event::AdoptionDue)
+            }
             Some(Need::Runs(page)) => {
                 let map = adoption.moves.map.clone();
-                self.adopting.is_reading = true;
-                self.start(async move { map.next_runs(page).await }, Event::MovesRead);
+                let read = async move { map.next_runs(page).await };
+                cx.operations.start_exclusive(EventKind::MovesRead, read, Event::MovesRead);
             }
             None => {
-                if *volume == self.cluster.identity.volume {
-                    self.cluster.forwardings.adopt(*volume, *id);
-                    self.checkpoints.is_due = true;
+                let adopted = if *volume == cx.volume() {
+                    cx.cluster.forwardings.adopt(*volume, *id);
+                    Adopted::Own
                 } else {
-                    self.adopting.foreign.insert(*volume, *id);
-                }
-                self.adopting.running = None;
-                self.collector.map_changed();
-                self.begin_adoption();
+                    self.foreign.insert(*volume, *id);
+                    Adopted::OfAncestor
+                };
+                self.running = None;
+                self.begin(cx, is_flattening);
+                return Some(adopted);
             }
         }
+        None
     }
 
     /// The forwarding that is being adopted or is next, with its volume.
-    pub(super) fn next_forwarding(&self) -> Option<(VolumeId, Forwarding)> {
-        let own = self.cluster.identity.volume;
+    pub(super) fn next(&self, cx: &Context, is_flattening: bool) -> Option<(VolumeId, Forwarding)> {
+        let own = cx.volume();
         let parent = |id: &VolumeId| {
-            self.cluster.view.read().volume(*id, |it| Some(it.parent?.volume)).flatten()
+            cx.cluster.view.read().volume(*id, |it| Some(it.parent?.volume)).flatten()
         };
-        let mut volumes = std::iter::successors(Some(own), |id| {
-            parent(id).filter(|_| !self.tasks.flattening.is_empty())
-        });
+        let mut volumes =
+            std::iter::successors(Some(own), |id| parent(id).filter(|_| is_flattening));
         volumes.find_map(|volume| {
-            let is_new = |it: &Forwarding| Some(&it.id) > self.adopting.foreign.get(&volume);
-            Some((volume, self.cluster.needed_forwardings(volume).into_iter().find(is_new)?))
+            let is_new = |it: &Forwarding| Some(&it.id) > self.foreign.get(&volume);
+            Some((volume, cx.cluster.needed_forwardings(volume).into_iter().find(is_new)?))
         })
     }
 
-    fn begin_adoption(&mut self) {
+    fn begin(&self, cx: &mut Context, is_flattening: bool) {
         if let Some((volume, forwarding)) =
-            self.next_forwarding().filter(|_| self.adopting.ticks_to_wait == 0)
+            self.next(cx, is_flattening).filter(|_| self.ticks_to_wait == 0)
         {
-            let cluster = self.cluster.clone();
-            self.adopting.is_reading = true;
+            let cluster = cx.cluster.clone();
             let opened = async move { cluster.open_moves(volume, forwarding).await };
-            self.start(opened, move |moves| Event::MovesOpened(volume, forwarding.id, moves));
+            let event = move |moves| Event::MovesOpened(volume, forwarding.id, moves);
+            cx.operations.start_exclusive(EventKind::MovesOpened, opened, event);
         }
     }
 
-    pub(super) fn moves_opened(
+    pub(super) fn opened(
         &mut self,
+        cx: &Context,
         volume: VolumeId,
         id: INodeIndex,
         moves: Result<Moves, LoadError>,
     ) {
-        self.adopting.running = self
-            .adoption_read(moves)
+        self.running = self
+            .take_result(cx, moves)
             .map(|moves| (volume, id, Adoption::new(moves, marked(volume, id))));
     }
 
-    pub(super) fn moves_read(&mut self, runs: Result<NextRuns, LoadError>) {
-        match (self.adoption_read(runs), &mut self.adopting.running) {
+    pub(super) fn runs_read(&mut self, cx: &Context, runs: Result<NextRuns, LoadError>) {
+        match (self.take_result(cx, runs), &mut self.running) {
             (Some(runs), Some((.., adoption))) => adoption.take_runs(runs),
-            _ => self.adopting.running = None,
+            _ => self.running = None,
         }
     }
 
     /// After an error, the next tick begins again.
-    fn adoption_read<T>(&mut self, result: Result<T, LoadError>) -> Option<T> {
-        (self.adopting.is_reading, self.adopting.is_due) = (false, result.is_ok());
-        let volume = self.cluster.identity.volume;
+    fn take_result<T>(&mut self, cx: &Context, result: Result<T, LoadError>) -> Option<T> {
+        self.is_due = result.is_ok();
+        let volume = cx.volume();
         result
             .inspect_err(
                 |error| tracing::info!(%volume, %error, "cannot read a forwarding; retrying later"),

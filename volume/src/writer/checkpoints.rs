@@ -13,12 +13,17 @@
 
 use std::collections::VecDeque;
 
-use torus_blockstore::{INodeIndex, INodeRef};
+use torus_blockstore::{INodeIndex, INodeRef, Space};
 use torus_metadata_core::{Command, Head, LogPosition, Outcome, Snapshot, SnapshotId};
 
-use super::{Event, Writer};
-use crate::checkpoint::{MAX_REWRITE, Prepared};
+use super::context::Context;
+use super::event::{Event, EventKind};
+use super::flush::Buffer;
+use super::history::HistoryState;
+use super::space::FreeSpace;
+use crate::checkpoint::{Dead, MAX_REWRITE, Prepared};
 use crate::cluster::Cluster;
+use crate::log::Log;
 use crate::overlay::{Overlay, Untried};
 use crate::record::PAGE;
 use crate::request::{NewSnapshot, Reply};
@@ -102,47 +107,56 @@ struct Progress {
     dead: u64,
     /// Dead blocks that justify a checkpoint.
     dead_limit: u64,
-    /// Then young data wastes space like dead blocks, and only a checkpoint lets it become cold.
+    /// Whether young data wastes space like dead blocks. Only a checkpoint lets it become cold.
     cools_early: bool,
     /// Whether the volume is being closed and has data that no checkpoint has.
     must_close: bool,
 }
 
+/// What [`Checkpoints::begin`] needs to know of other parts.
+pub(super) struct Inputs {
+    /// The volume's size in the metadata, in bytes.
+    pub(super) size: u64,
+    /// Whether the head has everything that was accepted.
+    pub(super) is_head_current: bool,
+    pub(super) is_closing: bool,
+    /// Whether queued writes must be accepted first.
+    pub(super) awaits_writes: bool,
+}
+
 /// Decides when checkpoints are made.
 pub(super) struct Checkpoints {
-    /// The newest one that is committed. After a recovery, its position is the start of the new log
+    /// The newest committed checkpoint. After a recovery, its position is the start of the new log
     /// until that has a checkpoint.
-    pub(super) head: Head,
+    head: Head,
     /// Until then, the head that the metadata has, if any.
     recovered_from: Option<Option<Head>>,
     running: Option<Running>,
-    /// What waits for the next one.
+    /// What waits for the next checkpoint.
     next: Waiting,
-    /// Operations that the next one must include, as the overlay counts them.
+    /// Operations that the next checkpoint must include, as the overlay counts them.
     includes: u64,
-    /// Bytes of log that the last one covers.
+    /// Bytes of log that the last checkpoint covers.
     covered: u64,
     /// Whether the map has data that the head's checkpoint lacks and no checkpoint was started
     /// since.
-    pub(super) is_map_ahead: bool,
-    /// Set if one is due although little was written, for example because the log is old or a peer
+    is_map_ahead: bool,
+    /// Set if a checkpoint is due although little was written, for example because the log is old or a peer
     /// failed.
-    pub(super) is_due: bool,
-    /// No records are written until the map has loaded what the next one needs, or until the running
+    is_due: bool,
+    /// No records are written until the map has loaded what the next checkpoint needs, or until the running
     /// one is stored.
-    pub(super) is_append_paused: bool,
-    /// Whether sparse INodes were rewritten for the last one before the volume is closed.
+    holds_appends: bool,
+    /// Whether sparse INodes were rewritten for the last checkpoint before the volume is closed.
     is_last_tidy: bool,
     /// Whether all branches are being loaded, to find what is stored in sparse INodes.
-    pub(super) waits_for_branches: bool,
-    /// Ticks since the last one.
+    waits_for_branches: bool,
+    /// Ticks since the last checkpoint.
     ticks: u32,
-    /// Reserved indexes for the next ones.
-    pub(super) inodes: VecDeque<INodeIndex>,
-    are_inodes_requested: bool,
-    /// Bytes of log between two small ones.
+    /// INode indexes that are reserved for checkpoints.
+    inodes: VecDeque<INodeIndex>,
+    /// Bytes of log between two small checkpoints.
     interval: u64,
-    wall_clock: fn() -> u64,
 }
 
 impl Checkpoints {
@@ -156,25 +170,79 @@ impl Checkpoints {
             covered: 0,
             is_map_ahead: false,
             is_due: false,
-            is_append_paused: false,
+            holds_appends: false,
             is_last_tidy: false,
             waits_for_branches: false,
             ticks: 0,
             inodes: inodes.into(),
-            are_inodes_requested: false,
             interval: options.checkpoint_bytes,
-            wall_clock: options.wall_clock,
         }
     }
 
     /// The map has data that the checkpoint of `head`, which the metadata has, lacks.
     pub(super) fn recovered_from(&mut self, head: Option<Head>) {
-        (self.is_map_ahead, self.recovered_from) = (true, Some(head));
+        self.is_map_ahead = true;
+        self.recovered_from = Some(head);
     }
 
     /// The head that the metadata has, if any.
-    pub(super) fn committed(&self) -> Option<Head> {
-        self.recovered_from.clone().unwrap_or_else(|| Some(self.head.clone()))
+    pub(super) fn committed(&self) -> Option<&Head> {
+        self.recovered_from.as_ref().map_or(Some(&self.head), Option::as_ref)
+    }
+
+    pub(super) fn head(&self) -> &Head {
+        &self.head
+    }
+
+    /// A move of the log has committed the same checkpoint with a later position.
+    pub(super) fn head_moved(&mut self, head: Head) {
+        self.head = head;
+    }
+
+    pub(super) fn is_map_ahead(&self) -> bool {
+        self.is_map_ahead
+    }
+
+    pub(super) fn holds_appends(&self) -> bool {
+        self.holds_appends
+    }
+
+    pub(super) fn waits_for_branches(&self) -> bool {
+        self.waits_for_branches
+    }
+
+    /// Asks for a checkpoint as soon as there is anything to store.
+    pub(super) fn make_due(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Asks for a checkpoint, as the map was changed without a record.
+    pub(super) fn map_rewritten(&mut self) {
+        self.is_map_ahead = true;
+        self.is_due = true;
+    }
+
+    /// Makes a checkpoint of all writes that were accepted so far.
+    pub(super) fn request(&mut self, writes: &Overlay, reply: Reply<()>) {
+        self.include(writes);
+        self.next.replies.push(reply);
+    }
+
+    /// Takes a snapshot of all writes that were accepted so far.
+    pub(super) fn request_snapshot(&mut self, writes: &Overlay, snapshot: NewSnapshot) {
+        self.include(writes);
+        self.next.snapshots.push(snapshot);
+    }
+
+    /// Whether snapshots wait for the next checkpoint, and that could begin.
+    pub(super) fn has_waiting_snapshots(&self) -> bool {
+        !self.next.snapshots.is_empty() && !self.is_running()
+    }
+
+    pub(super) fn refuse_snapshots(&mut self, cx: &Context, error: &Error) {
+        for snapshot in self.next.snapshots.drain(..) {
+            cx.answer(snapshot.requester, Err(error.clone()));
+        }
     }
 
     /// The next checkpoint must include all buffered writes.
@@ -183,7 +251,6 @@ impl Checkpoints {
     }
 
     pub(super) fn inodes_reserved(&mut self, inodes: Vec<INodeIndex>) {
-        self.are_inodes_requested = false;
         self.inodes.extend(inodes);
     }
 
@@ -201,9 +268,9 @@ impl Checkpoints {
         written - self.covered
     }
 
-    /// Whether the newest checkpoint has everything that was `written`.
-    pub(super) fn are_complete(&self, written: u64) -> bool {
-        !self.is_running() && !self.is_map_ahead && self.uncovered(written) == 0
+    /// Whether the newest checkpoint has the whole log.
+    pub(super) fn are_complete(&self, log: &Log) -> bool {
+        !self.is_running() && !self.is_map_ahead && self.uncovered(log.written()) == 0
     }
 
     /// Whether writes are paused until the next checkpoint is prepared.
@@ -229,228 +296,198 @@ impl Checkpoints {
     }
 
     /// A checkpoint of everything that was `written` is begun.
-    fn begin(&mut self, head: Head, size: u64, written: u64) {
+    fn begun(&mut self, head: Head, size: u64, written: u64) {
         let waiting = std::mem::take(&mut self.next);
         self.running = Some(Running { prepared: None, head, size, waiting });
         self.covered = written;
-        (self.is_map_ahead, self.is_due, self.ticks) = (false, false, 0);
+        self.is_map_ahead = false;
+        self.is_due = false;
+        self.ticks = 0;
     }
 
     /// Drops everything that waits for a checkpoint.
     pub(super) fn stop(&mut self) {
-        (self.running, self.next) = Default::default();
-    }
-}
-
-impl Writer {
-    /// Makes a checkpoint of all writes that were accepted so far.
-    pub(super) fn checkpoint(&mut self, reply: Reply<()>) {
-        self.checkpoints.include(&self.buffer.writes);
-        self.checkpoints.next.replies.push(reply);
+        self.running = None;
+        self.next = Waiting::default();
     }
 
-    /// Takes a snapshot of all writes that were accepted so far.
-    pub(super) fn snapshot(&mut self, snapshot: NewSnapshot) {
-        self.checkpoints.include(&self.buffer.writes);
-        self.checkpoints.next.snapshots.push(snapshot);
-    }
-
-    /// Prepares a checkpoint when one is due, and stores it when its log is durable.
-    pub(super) fn continue_checkpoints(&mut self) {
-        if self.checkpoints.inodes.is_empty() && !self.checkpoints.are_inodes_requested {
-            self.checkpoints.are_inodes_requested = true;
-            let reserved = self.cluster.clone().reserve_inodes(INODES_PER_REQUEST);
-            self.start(reserved, Event::INodesReserved);
+    /// Reserves INode indexes ahead, and holds appends while the running checkpoint keeps too much of the map in memory.
+    pub(super) fn prepare(&mut self, cx: &mut Context) {
+        let kind = EventKind::INodesReserved;
+        if self.inodes.is_empty() && !cx.operations.is_running(kind) {
+            let reserved = cx.cluster.clone().reserve_inodes(INODES_PER_REQUEST);
+            cx.operations.start_exclusive(kind, reserved, Event::INodesReserved);
         }
         // Leaves that this checkpoint stores, or that have changed since, cannot be evicted.
-        self.checkpoints.is_append_paused = self.checkpoints.is_running()
-            && self.map.memory_after_loads() > self.paging.limit.max(MIN_MAP_BYTES);
-        let has_snapshots = !self.checkpoints.next.snapshots.is_empty();
-        let is_next = !self.checkpoints.is_running() && !self.is_head_current();
-        if has_snapshots && is_next && self.space().free == 0 {
-            for snapshot in std::mem::take(&mut self.checkpoints.next.snapshots) {
-                self.answer(snapshot.requester, Err(Error::NoSpace));
-            }
-        }
-        let written = self.log.written();
-        let progress = Progress {
-            written,
-            changed: self.map.dirty_bytes(),
-            has_changes: self.has_map_changed(),
-            dead: self.map.table.own_dead() * u64::from(self.cluster.identity.block_size),
-            dead_limit: self.dead_limit(),
-            cools_early: self.admission.space.cools_early,
-            must_close: self.closing.is_some()
-                && !self.collector.is_merging()
-                && !(self.checkpoints.are_complete(written) && self.buffer.writes.is_empty()),
-        };
-        if !self.windows.is_moving() && self.checkpoints.is_due(progress) {
-            self.prepare_checkpoint();
-        }
-        self.store_checkpoint();
+        let limit = cx.options.map_bytes.max(MIN_MAP_BYTES);
+        self.holds_appends = self.is_running() && cx.map.memory_after_loads() > limit;
     }
 
-    /// Bytes of dead blocks that justify a checkpoint.
-    fn dead_limit(&self) -> u64 {
-        let block_size = u64::from(self.cluster.identity.block_size);
-        let stored = self.map.table.totals().own_blocks * block_size;
-        let limit = (stored / 24).max(block_size * self.cluster.window_blocks / 8);
-        let space = self.admission.space.newest;
-        if space.free >= space.wanted {
-            return limit;
-        }
-        // A checkpoint has a cost too: it can wait while there is room for as much again.
-        // The collection of cold garbage stops at that room, and should not have to wait.
-        let room = if self.admission.space.cools_early { space.free / 4 } else { space.free };
-        limit.min(room.max(MIN_DEAD_BLOCKS * block_size))
+    /// Whether to make a checkpoint now. `must_close` says that the volume is being closed with data that none has.
+    pub(super) fn is_due_in(&self, cx: &Context, space: &FreeSpace, must_close: bool) -> bool {
+        self.is_due(Progress {
+            written: cx.log.written(),
+            changed: cx.map.dirty_bytes(),
+            has_changes: self.has_map_changed(cx),
+            dead: cx.map.table.own_dead() * u64::from(cx.block_size()),
+            dead_limit: dead_limit(cx, space),
+            cools_early: space.cools_early(),
+            must_close,
+        })
     }
 
-    fn has_map_changed(&self) -> bool {
-        self.map.has_changes()
-            || self.cluster.forwardings.adopted() != self.checkpoints.head.adopted
+    fn has_map_changed(&self, cx: &Context) -> bool {
+        cx.map.has_changes() || cx.cluster.forwardings.adopted() != self.head.adopted
     }
 
-    /// Whether the head has everything that was accepted, and nothing else needs a new checkpoint.
-    fn is_head_current(&self) -> bool {
-        self.buffer.writes.is_empty()
-            && self.checkpoints.are_complete(self.log.written())
-            && !(self.checkpoints.is_due && self.has_map_changed())
-            && self.has_head_right_clock()
+    /// Whether the head has the whole log, and no change of the map needs a new checkpoint.
+    pub(super) fn is_head_current(&self, cx: &Context) -> bool {
+        self.are_complete(&cx.log)
+            && !(self.is_due && self.has_map_changed(cx))
             // The first head of a clone is its parent's.
-            && self.checkpoints.head.volume == self.cluster.identity.volume
+            && self.head.volume == cx.volume()
     }
 
-    fn prepare_checkpoint(&mut self) {
-        if self.checkpoints.next.is_needed() && self.is_head_current() {
-            return self.reuse_checkpoint();
+    /// Begins a checkpoint as soon as its writes are in records and the map is ready. Returns whether one must now be
+    /// [encoded](Self::encode).
+    #[must_use]
+    pub(super) fn begin(
+        &mut self,
+        cx: &mut Context,
+        buffer: &mut Buffer,
+        history: &HistoryState,
+        inputs: Inputs,
+    ) -> bool {
+        if self.next.is_needed() && inputs.is_head_current {
+            self.reuse_head(cx, inputs.size);
+            return false;
         }
-        let is_closing = self.closing.is_some();
-        if is_closing {
-            self.checkpoints.include(&self.buffer.writes);
+        if inputs.is_closing {
+            self.include(buffer.writes());
         }
-        if self.buffer.writes.taken() < self.checkpoints.includes {
-            self.append(Untried::Send);
+        if buffer.writes().taken() < self.includes {
+            buffer.append(cx, Untried::Send);
         }
-        // Writes that are paused for a group's snapshot wait for this checkpoint, so it must not
-        // wait for them.
-        let is_too_early = is_closing && self.admission.is_waiting() && !self.are_writes_paused();
-        if self.buffer.writes.taken() < self.checkpoints.includes || is_too_early {
-            return;
+        if buffer.writes().taken() < self.includes || inputs.awaits_writes {
+            return false;
         }
-        // Usually that is done after a checkpoint, for the next one. Here it may be the only one.
-        if is_closing
-            && self.map.can_checkpoint()
-            && !std::mem::replace(&mut self.checkpoints.is_last_tidy, true)
-            && self.map.index().unloaded_branches(0, u64::MAX).is_empty()
+        // Usually sparse INodes are rewritten after a checkpoint, for the next one. This may be the only one.
+        if inputs.is_closing
+            && cx.map.can_checkpoint()
+            && !std::mem::replace(&mut self.is_last_tidy, true)
+            && cx.map.index().unloaded_branches(0, u64::MAX).is_empty()
         {
-            self.rewrite_sparse_inodes();
+            self.rewrite_sparse_inodes(cx);
         }
-        if !self.map.can_checkpoint() {
-            self.checkpoints.is_append_paused = true;
-            return;
+        if !cx.map.can_checkpoint() {
+            self.holds_appends = true;
+            return false;
         }
-        let Some(next) = self.log.next_block() else { return };
-        let Some(inode) = self.checkpoints.inodes.pop_front() else { return };
-        if let Some(seal) = self.log.close_block(&mut self.map) {
-            self.send(seal);
+        let Some(block) = cx.log.next_block() else { return false };
+        let Some(inode) = self.inodes.pop_front() else { return false };
+        if let Some(seal) = cx.log.close_block(&mut cx.map) {
+            cx.send(seal);
         }
-        self.send_seals();
-        let (identity, written) = (self.cluster.identity, self.log.written());
-        let inode_ref = INodeRef { volume: identity.volume, inode };
-        self.map.written.log += self.checkpoints.uncovered(written);
-        let made_ms = (self.checkpoints.wall_clock)();
-        self.map.prepare(inode_ref, identity.epoch, made_ms);
-        let mut snapshots = self.checkpoints.next.snapshots.iter();
-        let is_point = snapshots.any(|it| it.name.starts_with(Snapshot::POINT));
+        cx.send_seals();
+        let identity = cx.cluster.identity;
+        cx.map.written.log += self.uncovered(cx.log.written());
+        let made_ms = (cx.options.wall_clock)();
+        cx.map.prepare(INodeRef { volume: identity.volume, inode }, identity.epoch, made_ms);
+        let is_point = self.next.snapshots.iter().any(|it| it.name.starts_with(Snapshot::POINT));
         let head = Head {
             volume: identity.volume,
             inode,
             // Known when it is encoded.
             blocks: 0,
             epoch: identity.epoch,
-            position: LogPosition { inode: identity.inode, block: next, offset: 0 },
-            used_bytes: self.map.table.totals().own_pages * u64::from(PAGE),
-            adopted: self.cluster.forwardings.adopted(),
-            clock: self.clock_of_checkpoint(is_point),
+            position: LogPosition { inode: identity.inode, block, offset: 0 },
+            used_bytes: cx.map.table.totals().own_pages * u64::from(PAGE),
+            adopted: cx.cluster.forwardings.adopted(),
+            clock: history.clock_of_checkpoint(cx, is_point),
         };
-        let size = self.committed_size();
-        self.checkpoints.begin(head, size, written);
-        self.encode_checkpoint();
+        self.begun(head, inputs.size, cx.log.written());
+        true
     }
 
-    /// Encodes a part of the checkpoint. Requests that have arrived are handled before the next part.
-    pub(super) fn encode_checkpoint(&mut self) {
-        let Some(running) = &mut self.checkpoints.running else { return };
-        let Some(prepared) = self.map.encode(ENCODED_AT_ONCE) else {
-            return self.start(tokio::task::yield_now(), |()| Event::EncodingDue);
+    /// Uses the checkpoint of the head for what waits for the next one.
+    fn reuse_head(&mut self, cx: &Context, size: u64) {
+        let waiting = std::mem::take(&mut self.next);
+        let running = Running { prepared: None, head: self.head.clone(), size, waiting };
+        let snapshots = running.take_snapshots(&cx.cluster);
+        self.running = Some(running);
+        cx.operations.start(async move { Ok(snapshots.await) }, Event::CheckpointStored);
+    }
+
+    /// Encodes a part of the checkpoint. Requests that have arrived are handled before the next part. After the last one,
+    /// it returns the blocks that the checkpoint no longer needs.
+    pub(super) fn encode(&mut self, cx: &mut Context) -> Option<&Dead> {
+        let running = self.running.as_mut()?;
+        let Some(prepared) = cx.map.encode(ENCODED_AT_ONCE) else {
+            cx.operations.wake_soon(Event::EncodingDue);
+            return None;
         };
-        let block_size = self.cluster.identity.block_size;
-        running.head.blocks = (prepared.stream.len() as u64).div_ceil(block_size.into());
-        self.reclaimer.mark_pending(&prepared.dead, block_size);
-        running.prepared = Some(prepared);
+        running.head.blocks = (prepared.stream.len() as u64).div_ceil(cx.block_size().into());
+        Some(&running.prepared.insert(prepared).dead)
     }
 
     /// Stores the checkpoint when all blocks that its map refers to are sealed: recovery never
     /// reads blocks before the head, so it would never seal them.
-    fn store_checkpoint(&mut self) {
-        let Some(running) = &mut self.checkpoints.running else { return };
-        // While the log moves, a late answer to an old seal must not move the head past the unsealed
-        // blocks: the window that says where they end must be committed first.
-        if self.windows.is_moving() || !self.log.is_sealed_before(running.head.position.block) {
-            return;
-        }
-        let Some(prepared) = running.prepared.take() else { return };
-        let (cluster, head) = (self.cluster.clone(), running.head.clone());
-        let (snapshots, sealed) = (running.take_snapshots(&cluster), self.log.last_sealed());
+    pub(super) fn store(&mut self, cx: &Context) {
+        let Some(running) = &mut self.running else { return };
+        let is_sealed = cx.log.is_sealed_before(running.head.position.block);
+        let Some(prepared) = running.prepared.take_if(|_| is_sealed) else { return };
+        let cluster = cx.cluster.clone();
+        let head = running.head.clone();
+        let snapshots = running.take_snapshots(&cluster);
+        let sealed = cx.log.last_sealed();
         let stored = async move {
             cluster.store(prepared.inode, prepared.stream.into(), head, sealed).await?;
             Ok(snapshots.await)
         };
-        self.start(stored, Event::CheckpointStored);
+        cx.operations.start(stored, Event::CheckpointStored);
     }
 
-    /// Uses the checkpoint of the head for what waits for the next one.
-    fn reuse_checkpoint(&mut self) {
-        let (head, size) = (self.checkpoints.head.clone(), self.committed_size());
-        let waiting = std::mem::take(&mut self.checkpoints.next);
-        let running = Running { prepared: None, head, size, waiting };
-        let snapshots = running.take_snapshots(&self.cluster);
-        self.checkpoints.running = Some(running);
-        self.start(async move { Ok(snapshots.await) }, Event::CheckpointStored);
-    }
-
-    /// The checkpoint is the head now; with the results of its snapshots.
-    pub(super) fn checkpoint_stored(&mut self, taken: Vec<Result<SnapshotId, Error>>) {
-        let Some(Running { head, waiting, .. }) = self.checkpoints.running.take() else { return };
-        self.checkpoints.recovered_from = None;
-        self.checkpoints.head = head;
-        if let Some(journal) = &mut self.buffer.journal {
-            journal.log_committed();
-        }
+    /// The checkpoint is the head now. Answers all that waited for it, and returns the new snapshots.
+    pub(super) fn stored(
+        &mut self,
+        cx: &Context,
+        taken: Vec<Result<SnapshotId, Error>>,
+    ) -> Vec<SnapshotId> {
+        let Some(Running { head, waiting, .. }) = self.running.take() else { return Vec::new() };
+        self.recovered_from = None;
+        self.head = head;
         for reply in waiting.replies {
             // The requester may be gone.
             let _ = reply.send(Ok(()));
         }
+        let snapshots = taken.iter().flatten().copied().collect();
         for (snapshot, result) in waiting.snapshots.into_iter().zip(taken) {
-            if let Ok(id) = result {
-                self.reclaimer.pin(id, &self.checkpoints.head);
-            }
-            self.answer(snapshot.requester, result);
+            cx.answer(snapshot.requester, result);
         }
-        self.reclaimer.checkpoint_committed();
-        self.paging.checkpoint_stored();
-        self.collector.checkpoint_stored();
-        self.map.tidy_patches();
-        self.raise_format();
-        self.rewrite_sparse_inodes();
+        snapshots
     }
 
     /// Makes the next checkpoint rewrite the live objects of INodes that are mostly garbage.
-    pub(super) fn rewrite_sparse_inodes(&mut self) {
-        let sparse = self.map.index().sparse_inodes(self.cluster.identity.block_size);
-        self.checkpoints.waits_for_branches =
-            !sparse.is_empty() && !self.map.rewrite_inodes(&sparse, MAX_REWRITE);
+    pub(super) fn rewrite_sparse_inodes(&mut self, cx: &mut Context) {
+        let sparse = cx.map.index().sparse_inodes(cx.block_size());
+        self.waits_for_branches =
+            !sparse.is_empty() && !cx.map.rewrite_inodes(&sparse, MAX_REWRITE);
     }
+}
+
+/// Bytes of dead blocks that justify a checkpoint.
+fn dead_limit(cx: &Context, space: &FreeSpace) -> u64 {
+    let block_size = u64::from(cx.block_size());
+    let stored = cx.map.table.totals().own_blocks * block_size;
+    let limit = (stored / 24).max(block_size * cx.cluster.window_blocks / 8);
+    let Space { free, wanted, .. } = space.newest();
+    if free >= wanted {
+        return limit;
+    }
+    // A checkpoint has a cost too: it can wait while there is room for as much again.
+    // The collection of cold garbage stops at that room, and should not have to wait.
+    let room = if space.cools_early() { free / 4 } else { free };
+    limit.min(room.max(MIN_DEAD_BLOCKS * block_size))
 }
 
 #[cfg(test)]

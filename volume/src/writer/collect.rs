@@ -11,20 +11,21 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::Instant;
-use torus_blockstore::{BlockRef, ByteRange, PeerId, PoolError, Space};
+use torus_blockstore::{BlockRef, Space};
 use torus_metadata_core::{Snapshot, Volume, VolumeFormat};
 
-use super::copies::Frames;
-use super::event::Victim;
-use super::{Event, Writer};
-use crate::cluster::Cluster;
+use super::context::Context;
+use super::copies::append_copies;
+use super::event::{Event, Victim};
+use super::paging::Paging;
+use super::space::FreeSpace;
+use crate::compression::Frames;
 use crate::extent::StoredRun;
 use crate::garbage::{GarbageLimit, Survey, has_excess_garbage, spare_garbage};
 use crate::moment::Moment;
-use crate::record::{ExtentKind, Header};
-use crate::recovery::whole_records;
+use crate::read::read_whole;
+use crate::record::ExtentKind;
 use crate::status::Status;
 use crate::table::MERGED_AT_ONCE;
 
@@ -39,6 +40,23 @@ const SLOW_READ: Duration = Duration::from_millis(20);
 const REST_FACTOR: u32 = 10;
 const REST_MAX: Duration = Duration::from_secs(2);
 
+/// What the collector needs to know of other parts.
+#[derive(Clone, Copy)]
+pub(super) struct Inputs {
+    /// The newest snapshot. Any block before it may be needed.
+    pub(super) pinned: Option<Moment>,
+    /// The number of blocks whose space the peers are about to report as free.
+    pub(super) pending_blocks: u64,
+    /// Whether a history keeps the log, so that copies would free nothing.
+    pub(super) keeps_log: bool,
+    pub(super) is_closing: bool,
+    /// Whether scanned pages are being put in order, which makes whole blocks dead.
+    pub(super) is_ordering: bool,
+    pub(super) is_flattening: bool,
+    /// Whether the flattening waits for a forwarding, whose sources cannot be read.
+    pub(super) awaits_adoption: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Collector {
     /// Blocks to copy, best first. Their numbers may be reused before their turn.
@@ -51,21 +69,19 @@ pub(super) struct Collector {
     skipped: BTreeSet<BlockRef>,
     /// Bytes of log when the last survey found no victims; `None` if the next survey need not wait.
     found_nothing_at: Option<u64>,
-    last_request: Option<Instant>,
     /// Whether short blocks were counted since the last checkpoint or tick.
     has_counted_short: bool,
-    /// Whether the volume is being closed when the chosen blocks are copied.
+    /// Whether the chosen blocks are copied before the volume is closed.
     is_last: bool,
     /// Whether garbage grows faster than one victim at a time frees it.
     is_behind: bool,
     /// The surveys that must find nothing before the next pause, the last one first.
     surveys: Vec<Survey>,
-    pub(super) is_yielding: bool,
-    /// The rests after slow victims that are not over.
-    pub(super) rests: usize,
+    /// The number of pauses after slow victims that are still running.
+    rests: usize,
     /// Whether peers compact the blocks of snapshots. To copy them here would store them twice, and look like a change.
     leaves_pinned: bool,
-    /// Otherwise: the newest snapshot that is not rotated, if there is a rotated one.
+    /// Set if the writer does that itself, and a snapshot is rotated: the newest one that is not rotated.
     lasting: Option<Option<Moment>>,
 }
 
@@ -79,12 +95,16 @@ impl Collector {
         self.is_last && self.has_victims()
     }
 
-    pub(super) fn has_victims(&self) -> bool {
-        self.reading > 0 || !self.victims.is_empty() || !self.read.is_empty()
+    pub(super) fn merges_before_close(&self) -> bool {
+        self.is_last
     }
 
-    pub(super) fn note_requests(&mut self) {
-        self.last_request = Some(Instant::now());
+    pub(super) fn has_read_victims(&self) -> bool {
+        !self.read.is_empty()
+    }
+
+    pub(super) fn has_victims(&self) -> bool {
+        self.reading > 0 || !self.victims.is_empty() || !self.read.is_empty()
     }
 
     /// Snapshots or the map changed, so a new survey may find victims.
@@ -114,271 +134,244 @@ impl Collector {
         self.has_counted_short = false;
     }
 
-    fn is_idle(&self) -> bool {
-        self.is_quiet_for(IDLE)
-    }
-
-    pub(super) fn is_quiet_for(&self, time: Duration) -> bool {
-        self.last_request.is_none_or(|last| last.elapsed() >= time)
-    }
-}
-
-impl Writer {
-    pub(super) fn collect_garbage(&mut self) {
-        let is_over = self.closing.is_some() && !self.collector.is_last;
-        if is_over || self.checkpoints.is_map_ahead || self.windows.is_moving() {
-            return;
-        }
-        self.copy_victims();
-        let space = self.space();
-        let to_free = self.missing_space(space);
-        let is_choosing = self.collector.victims.is_empty() && self.collector.reading == 0;
-        if is_choosing && self.closing.is_none() {
-            self.choose_victims(space, to_free);
-        }
-        let is_pressing = self.collector.is_behind || to_free > space.wanted / 2;
-        let alone = self.collector.is_idle() || is_pressing;
-        let most = if alone { VICTIMS_WHEN_IDLE } else { VICTIMS_WHEN_BUSY };
-        let can_wait = !is_pressing
-            && to_free == 0
-            && self.closing.is_none()
-            && self.tasks.flattening.is_empty();
-        if can_wait && self.collector.rests > 0 {
-            return;
-        }
-        while self.collector.reading + self.collector.read.len() < most
-            && self.has_room_for_victim()
-            && let Some((number, block)) = self.collector.victims.pop_front()
-        {
-            self.read_victim(number, block);
-        }
-    }
-
     /// The volume is being closed. Chooses the short blocks if there are many; nothing else is copied.
-    pub(super) fn collect_last(&mut self) {
-        self.collector.victims.clear();
-        self.collector.read.clear();
-        if self.stopped.is_none() && !self.history.keeps_log() {
-            let space = self.space();
-            let short = self.short_blocks(self.missing_space(space));
-            self.collector.is_last = short.len() >= 2 * MERGED_AT_ONCE;
-            self.collector.victims.extend(short.into_iter().filter(|_| self.collector.is_last));
+    pub(super) fn close(&mut self, cx: &Context, space: Space, inputs: Inputs) {
+        self.victims.clear();
+        self.read.clear();
+        if !inputs.keeps_log {
+            let short = self.short_blocks(cx, inputs, missing_space(cx, space, inputs));
+            self.is_last = short.len() >= 2 * MERGED_AT_ONCE;
+            self.victims.extend(short.into_iter().filter(|_| self.is_last));
         }
     }
 
-    /// Bytes to free until the cluster is no longer nearly full.
-    fn missing_space(&self, space: Space) -> u64 {
-        space.wanted.saturating_sub(space.free.saturating_add(self.dead_bytes()))
+    /// Chooses victims if there are none, and starts reading the next ones.
+    pub(super) fn read_victims(&mut self, cx: &mut Context, space: &mut FreeSpace, inputs: Inputs) {
+        let to_free = missing_space(cx, space.newest(), inputs);
+        if self.victims.is_empty() && self.reading == 0 && !inputs.is_closing {
+            self.choose_victims(cx, space.newest(), inputs, to_free);
+        }
+        if self.victims.is_empty() {
+            return;
+        }
+        let is_pressing = self.is_behind || to_free > space.newest().wanted / 2;
+        let is_unhindered = is_pressing || cx.is_quiet_for(IDLE);
+        let most = if is_unhindered { VICTIMS_WHEN_IDLE } else { VICTIMS_WHEN_BUSY };
+        let can_wait = !is_pressing && to_free == 0 && !inputs.is_closing && !inputs.is_flattening;
+        if can_wait && self.rests > 0 {
+            return;
+        }
+        while self.reading + self.read.len() < most
+            && self.has_room_for_victim(cx, space, inputs)
+            && let Some((number, block)) = self.victims.pop_front()
+        {
+            self.read_victim(cx, space, inputs, number, block);
+        }
     }
 
-    /// Bytes of the dead blocks that the peers still report as used.
-    fn dead_bytes(&self) -> u64 {
-        let dead = self.map.table.own_dead() + self.reclaimer.pending_blocks();
-        dead * u64::from(self.cluster.identity.block_size)
-    }
-
-    fn has_room_for_victim(&self) -> bool {
-        let open = (self.collector.reading + self.collector.read.len()) as u64;
-        let taken = || self.dead_bytes() + open * u64::from(self.cluster.identity.block_size);
-        !self.admission.space.cools_early
-            || self.closing.is_some()
-            || taken() < self.admission.space.for_cold_victims(Instant::now())
-    }
-
-    /// Bytes that the volume's own blocks take, without dead ones, and how many of them the mapped pages take.
-    fn stored_and_live(&self) -> (u64, u64) {
-        let totals = self.map.table.totals();
-        let blocks = totals.own_blocks.saturating_sub(self.map.table.own_dead());
-        let stored = blocks * u64::from(self.cluster.identity.block_size);
-        (stored, totals.live_bytes())
+    fn has_room_for_victim(&self, cx: &Context, space: &FreeSpace, inputs: Inputs) -> bool {
+        let open = (self.reading + self.read.len()) as u64;
+        let taken = || dead_bytes(cx, inputs) + open * u64::from(cx.block_size());
+        !space.cools_early()
+            || inputs.is_closing
+            || taken() < space.for_cold_victims(Instant::now())
     }
 
     /// Whether there is more garbage than is allowed on full peers. Copying frees only whole blocks.
-    pub(super) fn has_garbage(&self) -> bool {
-        let (stored, live) = self.stored_and_live();
-        let block_size = u64::from(self.cluster.identity.block_size);
+    pub(super) fn has_garbage(&self, cx: &Context) -> bool {
+        let (stored, live) = stored_and_live(cx);
+        let block_size = u64::from(cx.block_size());
         has_excess_garbage(live, stored.saturating_sub(live) / block_size * block_size)
     }
 
     /// The short blocks that can be merged. Those that a snapshot needs too are freed only when it is
     /// deleted, so they are left alone while space is missing, or if peers compact them.
-    fn short_blocks(&self, to_free: u64) -> Vec<(u32, BlockRef)> {
-        let pinned =
-            self.reclaimer.pinned().filter(|_| to_free > 0 || self.collector.leaves_pinned);
-        let skipped = &self.collector.skipped;
+    fn short_blocks(&self, cx: &Context, inputs: Inputs, to_free: u64) -> Vec<(u32, BlockRef)> {
+        let pinned = inputs.pinned.filter(|_| to_free > 0 || self.leaves_pinned);
+        let skipped = &self.skipped;
         let is_free = |block: &BlockRef| {
             !skipped.contains(block) && !pinned.is_some_and(|it| it.follows(*block))
         };
-        self.map.table.short_blocks().filter(|(_, block)| is_free(block)).collect()
+        cx.map.table.short_blocks().filter(|(_, block)| is_free(block)).collect()
     }
 
-    fn choose_victims(&mut self, space: Space, to_free: u64) {
-        let has_foreign = self.map.table.totals().foreign_pages > 0;
-        if !self.tasks.flattening.is_empty() && has_foreign {
-            // The sources of a forwarding cannot be read.
-            if self.next_forwarding().is_none() && self.map.request_table() {
-                let (table, skipped) = (&self.map.table, &self.collector.skipped);
+    fn choose_victims(&mut self, cx: &mut Context, space: Space, inputs: Inputs, to_free: u64) {
+        let has_foreign = cx.map.table.totals().foreign_pages > 0;
+        if inputs.is_flattening && has_foreign {
+            if !inputs.awaits_adoption && cx.map.request_table() {
+                let table = &cx.map.table;
                 let foreign = table.iter().filter(|(_, entry)| !table.is_own(entry));
                 let blocks = foreign.map(|(number, entry)| (number, entry.block));
-                self.collector.victims =
-                    blocks.filter(|(_, block)| !skipped.contains(block)).collect();
+                self.victims = blocks.filter(|(_, block)| !self.skipped.contains(block)).collect();
             }
             return;
         }
-        if self.history.keeps_log() {
-            return self.collector.surveys.clear();
+        if inputs.keeps_log {
+            return self.surveys.clear();
         }
-        if !self.collector.surveys.is_empty() {
-            return self.continue_survey();
+        if !self.surveys.is_empty() {
+            return self.continue_survey(cx);
         }
-        if !std::mem::replace(&mut self.collector.has_counted_short, true) {
-            let short = self.short_blocks(to_free);
+        if !std::mem::replace(&mut self.has_counted_short, true) {
+            let short = self.short_blocks(cx, inputs, to_free);
             if short.len() >= MERGED_AT_ONCE {
-                self.collector.victims = short.into();
+                self.victims = short.into();
                 return;
             }
         }
-        let (stored, live) = self.stored_and_live();
-        let (written, least) = (self.log.written(), self.least_garbage());
+        let (stored, live) = stored_and_live(cx);
+        let written = cx.log.written();
+        // Half a window of garbage is always allowed.
+        let least = cx.cluster.window_blocks * u64::from(cx.block_size()) / 2;
         let pause = (least / 2).max(stored / 1024);
-        // Putting a range in order makes whole blocks dead.
-        let is_paused = self.collector.found_nothing_at.is_some_and(|at| written < at + pause)
-            || (to_free == 0 && self.is_ordering());
+        let is_paused = self.found_nothing_at.is_some_and(|at| written < at + pause)
+            || (to_free == 0 && inputs.is_ordering);
         let mut limit = GarbageLimit { least, to_free, spare: spare_garbage(live, space) };
         let garbage = stored.saturating_sub(live);
         let tolerated = limit.allowed(live, garbage) + limit.allowed(live, u64::MAX) / 8;
-        self.collector.is_behind = garbage > tolerated;
-        if self.collector.is_idle() {
+        self.is_behind = garbage > tolerated;
+        if cx.is_quiet_for(IDLE) {
             limit.spare = 0;
         }
-        if garbage <= limit.allowed(live, garbage) || is_paused || !self.map.request_table() {
+        if garbage <= limit.allowed(live, garbage) || is_paused || !cx.map.request_table() {
             return;
         }
-        let end = (
-            self.cluster.identity.inode,
-            self.log.end().map_or_else(Default::default, |end| end.0),
-        );
-        let block_size = self.cluster.identity.block_size;
+        let end =
+            (cx.cluster.identity.inode, cx.log.end().map_or_else(Default::default, |end| end.0));
+        let block_size = cx.block_size();
         // With a schedule there is always a new snapshot, so old blocks would never be collected. Their copies
         // take space until the snapshots are replaced, so half of them may be garbage.
-        let lasting = self.collector.lasting.filter(|_| to_free == 0);
-        let of_rotated = lasting.map(|it| {
-            Survey::new(block_size, it, end, GarbageLimit { spare: live * 2 / 3, ..limit })
+        let lasting = self.lasting.filter(|_| to_free == 0);
+        let of_rotated = lasting.map(|lasting| {
+            Survey::new(block_size, lasting, end, GarbageLimit { spare: live * 2 / 3, ..limit })
         });
-        let of_head = Survey::new(block_size, self.reclaimer.pinned(), end, limit);
-        let cold = self.cluster.immovable_before();
+        let of_head = Survey::new(block_size, inputs.pinned, end, limit);
+        let cold = cx.cluster.immovable_before();
         let surveys = of_rotated.into_iter().chain([of_head]);
-        self.collector.surveys.extend(surveys.map(|it| it.without_cold(cold)));
-        self.continue_survey();
+        self.surveys.extend(surveys.map(|it| it.without_cold(cold)));
+        self.continue_survey(cx);
     }
 
-    /// Takes steps until one is not the last of its survey.
-    fn continue_survey(&mut self) {
-        while let Some(mut survey) = self.collector.surveys.pop() {
-            if !survey.step(&self.map.table) {
-                self.collector.surveys.push(survey);
-                if !std::mem::replace(&mut self.collector.is_yielding, true) {
-                    self.start(tokio::task::yield_now(), |()| Event::SurveyDue);
-                }
-                return;
+    /// Takes one step of a survey. If that ends it without victims, the next survey follows at once.
+    fn continue_survey(&mut self, cx: &mut Context) {
+        while let Some(mut survey) = self.surveys.pop() {
+            if !survey.step(&cx.map.table) {
+                self.surveys.push(survey);
+                return cx.operations.wake_soon(Event::SurveyDue);
             }
             let blocks = survey
                 .victims()
                 .into_iter()
-                .filter_map(|number| Some((number, self.map.table.get(number)?.block)));
-            self.collector.victims =
-                blocks.filter(|(_, block)| !self.collector.skipped.contains(block)).collect();
-            if !self.collector.victims.is_empty() {
-                self.collector.surveys.clear();
+                .filter_map(|number| Some((number, cx.map.table.get(number)?.block)));
+            self.victims = blocks.filter(|(_, block)| !self.skipped.contains(block)).collect();
+            if !self.victims.is_empty() {
+                self.surveys.clear();
             }
         }
-        self.collector.found_nothing_at =
-            self.collector.victims.is_empty().then_some(self.log.written());
+        self.found_nothing_at = self.victims.is_empty().then_some(cx.log.written());
     }
 
     /// Whether the block is left to the peers, although it may have been chosen before the newest snapshot.
-    fn is_left(&self, block: BlockRef) -> bool {
-        let is_pinned = self.reclaimer.pinned().is_some_and(|it| it.follows(block));
-        let is_left = (self.collector.leaves_pinned && is_pinned) || self.history.keeps_log();
-        is_left && block.volume == self.cluster.identity.volume
+    fn is_left(&self, cx: &Context, inputs: Inputs, block: BlockRef) -> bool {
+        let is_pinned = inputs.pinned.is_some_and(|it| it.follows(block));
+        let is_left = (self.leaves_pinned && is_pinned) || inputs.keeps_log;
+        is_left && block.volume == cx.volume()
     }
 
-    /// Garbage that is always allowed, in bytes: half a window of the log. After a survey without
-    /// victims, half of this is written before the next one.
-    fn least_garbage(&self) -> u64 {
-        self.cluster.window_blocks * u64::from(self.cluster.identity.block_size) / 2
-    }
-
-    fn read_victim(&mut self, number: u32, block: BlockRef) {
-        let entry = self.map.table.get(number);
+    fn read_victim(
+        &mut self,
+        cx: &Context,
+        space: &mut FreeSpace,
+        inputs: Inputs,
+        number: u32,
+        block: BlockRef,
+    ) {
+        let entry = cx.map.table.get(number);
         let entry = entry.filter(|entry| entry.block == block && entry.live > 0);
         let Some(seal) = entry.and_then(|entry| entry.seal) else {
             return;
         };
-        if self.log.is_open_block(block) || self.is_left(block) {
+        if cx.log.is_open_block(block) || self.is_left(cx, inputs, block) {
             return;
         }
-        self.collector.reading += 1;
-        if self.admission.space.cools_early {
-            self.admission.space.invest();
+        self.reading += 1;
+        if space.cools_early() {
+            space.invest();
         }
-        let (cluster, began) = (self.cluster.clone(), Instant::now());
+        let cluster = cx.cluster.clone();
+        let began = Instant::now();
         let read = async move { read_whole(&cluster, block, seal.length).await };
-        self.start(read, move |content| {
+        cx.operations.start(read, move |content| {
             Event::VictimRead(Victim { number, block, content, frames: None }, began.elapsed())
         });
     }
 
     /// A victim `took` so long to read.
-    pub(super) fn victim_read(&mut self, victim: Victim, took: Duration) {
+    pub(super) fn victim_read(&mut self, cx: &Context, victim: Victim, took: Duration) {
         if took > SLOW_READ {
-            self.collector.rests += 1;
-            self.start(tokio::time::sleep((REST_FACTOR * took).min(REST_MAX)), |()| {
+            self.rests += 1;
+            cx.operations.start(tokio::time::sleep((REST_FACTOR * took).min(REST_MAX)), |()| {
                 Event::RestOver
             });
         }
-        self.collected(victim);
+        self.victim_ready(victim);
     }
 
-    pub(super) fn collected(&mut self, victim: Victim) {
-        self.collector.reading -= 1;
+    /// A victim was read or compressed.
+    pub(super) fn victim_ready(&mut self, victim: Victim) {
+        self.reading -= 1;
         if victim.content.is_some() {
-            self.collector.read.push_back(victim);
+            self.read.push_back(victim);
         } else {
-            self.collector.skipped.insert(victim.block);
+            self.skipped.insert(victim.block);
         }
     }
 
-    fn copy_victims(&mut self) {
-        while self.can_append()
-            && self.log.unacknowledged() < self.flight.limit()
-            && self.log.next_block().is_some()
-            && let Some(victim) = self.collector.read.pop_front()
-        {
-            if let Some(waiting) = self.copy_forward(victim) {
-                self.collector.read.push_back(waiting);
-                return;
-            }
-        }
+    pub(super) fn rest_over(&mut self) {
+        self.rests -= 1;
+    }
+
+    /// Copies the next victim that was read, if the log has room. Returns whether it is done with that one.
+    pub(super) fn copy_next(
+        &mut self,
+        cx: &mut Context,
+        space: &mut FreeSpace,
+        paging: &Paging,
+        inputs: Inputs,
+    ) -> bool {
+        let has_room = cx.has_room_in_flight() && cx.log.next_block().is_some();
+        let Some(victim) = has_room.then(|| self.read.pop_front()).flatten() else { return false };
+        let Some(waiting) = self.copy(cx, space, paging, inputs, victim) else { return true };
+        self.read.push_back(waiting);
+        false
     }
 
     /// Copies the live pages of a victim. Returns the victim if parts of the map must be loaded
     /// first.
-    fn copy_forward(&mut self, mut victim: Victim) -> Option<Victim> {
+    fn copy(
+        &mut self,
+        cx: &mut Context,
+        space: &mut FreeSpace,
+        paging: &Paging,
+        inputs: Inputs,
+        mut victim: Victim,
+    ) -> Option<Victim> {
         let Some((headers, bytes)) = &victim.content else { return None };
-        let entry = self.map.table.get(victim.number);
-        if entry.is_none_or(|entry| entry.block != victim.block) || self.is_left(victim.block) {
+        let entry = cx.map.table.get(victim.number);
+        if entry.is_none_or(|entry| entry.block != victim.block)
+            || self.is_left(cx, inputs, victim.block)
+        {
             // The block died, or a snapshot was taken, while it was read.
             return None;
         }
-        let (live_bytes, mut is_ready) = (entry?.live_bytes(), true);
+        let live_bytes = entry?.live_bytes();
+        let mut is_ready = true;
         for extent in headers.iter().flat_map(|header| &header.extents) {
-            if self.paging.error(extent.page, extent.count).is_some() {
-                self.collector.skipped.insert(victim.block);
+            if paging.error(extent.page, extent.count).is_some() {
+                self.skipped.insert(victim.block);
                 return None;
             }
-            is_ready &=
-                extent.kind == ExtentKind::Zero || self.map.ready(extent.page, extent.count);
+            is_ready &= extent.kind == ExtentKind::Zero || cx.map.ready(extent.page, extent.count);
         }
         if !is_ready {
             return Some(victim);
@@ -387,44 +380,59 @@ impl Writer {
         let mut originals = BTreeMap::new();
         for header in headers {
             for extent in header.extents.iter().filter(|extent| extent.kind == ExtentKind::Data) {
-                let live = self.map.runs_in(header, extent).into_iter().flat_map(StoredRun::pages);
+                let live = cx.map.runs_in(header, extent).into_iter().flat_map(StoredRun::pages);
                 originals.extend(live.map(|it| (it.page, it)));
             }
         }
-        if victim.frames.is_none()
-            && Frames::are_needed(originals.values(), self.status.compressor())
+        if victim.frames.is_none() && Frames::are_needed(originals.values(), cx.status.compressor())
         {
-            self.collector.reading += 1;
-            let compressed =
-                victim.compress(originals.into_values().collect(), self.status.clone());
-            self.start(compressed, Event::VictimCompressed);
+            self.reading += 1;
+            let compressed = victim.compress(originals.into_values().collect(), cx.status.clone());
+            cx.operations.start(compressed, Event::VictimCompressed);
             return None;
         }
         let pages = originals.into_values().map(|it| Some((it, it.in_block(headers, bytes)?)));
         let Some(pages) = pages.collect::<Option<Vec<_>>>() else {
             tracing::warn!(block = %victim.block, "a record cannot be decompressed");
-            self.collector.skipped.insert(victim.block);
+            self.skipped.insert(victim.block);
             return None;
         };
-        let is_copied = self.append_copies(&pages, victim.frames.take().unwrap_or_default());
-        let left = self.map.table.get(victim.number).map_or(0, |entry| entry.live);
+        let is_copied = append_copies(cx, &pages, victim.frames.take().unwrap_or_default());
+        let left = cx.map.table.get(victim.number).map_or(0, |entry| entry.live);
         if is_copied {
-            let gain = u64::from(self.cluster.identity.block_size).saturating_sub(live_bytes);
-            self.admission.space.earn(gain, Instant::now());
+            let gain = u64::from(cx.block_size()).saturating_sub(live_bytes);
+            space.earn(gain, Instant::now());
         }
-        if is_copied && self.map.has_patches() {
-            self.map.table.retire(victim.number);
+        if is_copied && cx.map.has_patches() {
+            cx.map.table.retire(victim.number);
         } else if is_copied && left > 0 {
             tracing::warn!(
-                volume = %self.cluster.identity.volume,
+                volume = %cx.volume(),
                 number = victim.number,
                 left,
                 "a block has fewer pages than the map refers to"
             );
-            self.collector.skipped.insert(victim.block);
+            self.skipped.insert(victim.block);
         }
         None
     }
+}
+
+/// Bytes to free until the cluster is no longer nearly full.
+fn missing_space(cx: &Context, space: Space, inputs: Inputs) -> u64 {
+    space.wanted.saturating_sub(space.free.saturating_add(dead_bytes(cx, inputs)))
+}
+
+/// Bytes of the dead blocks that the peers still report as used.
+fn dead_bytes(cx: &Context, inputs: Inputs) -> u64 {
+    (cx.map.table.own_dead() + inputs.pending_blocks) * u64::from(cx.block_size())
+}
+
+/// Bytes that the volume's own blocks take, without dead ones, and how many of them the mapped pages take.
+fn stored_and_live(cx: &Context) -> (u64, u64) {
+    let totals = cx.map.table.totals();
+    let blocks = totals.own_blocks.saturating_sub(cx.map.table.own_dead());
+    (blocks * u64::from(cx.block_size()), totals.live_bytes())
 }
 
 impl Victim {
@@ -435,42 +443,5 @@ impl Victim {
             self.frames = Some(Frames::of(pages, status.compressor()).await);
         }
         self
-    }
-}
-
-/// `None` if the block cannot be read now.
-pub(crate) async fn read_whole(
-    cluster: &Cluster,
-    block: BlockRef,
-    length: u32,
-) -> Option<(Vec<Header>, Bytes)> {
-    let read = try_read_whole(cluster, block, length).await;
-    read.inspect_err(|error| tracing::info!(%error, "cannot read a block for garbage collection"))
-        .ok()
-}
-
-/// The whole block and its records, from any peer with an intact copy.
-pub(crate) async fn try_read_whole(
-    cluster: &Cluster,
-    block: BlockRef,
-    length: u32,
-) -> Result<(Vec<Header>, Bytes), PoolError> {
-    let mut avoid: Vec<PeerId> = Vec::new();
-    loop {
-        let range = vec![ByteRange { offset: 0, length }];
-        let (peer, bytes) = cluster.pool.read(block, range, avoid.clone()).await?;
-        let records = whole_records(block, &bytes).and_then(|headers| {
-            let content = match &cluster.cipher {
-                Some(cipher) => cipher.decrypt_block(&headers, &bytes)?,
-                None => bytes,
-            };
-            Some((headers, content))
-        });
-        if let Some(records) = records {
-            return Ok(records);
-        }
-        tracing::warn!(%peer, %block, "a copy fails its checksum");
-        cluster.pool.report_corrupt(peer, block);
-        avoid.push(peer);
     }
 }

@@ -1,4 +1,4 @@
-//! Everything that can happen to the writer of a volume, and who takes it. `TORUS_LOG=torus_volume::writer=trace` logs
+//! Everything that can happen to the writer of a volume, and which part takes it. `TORUS_LOG=torus_volume::writer=trace` logs
 //! each event.
 
 #[cfg(test)]
@@ -15,12 +15,14 @@ use torus_metadata_core::{
 };
 
 use super::Writer;
-use super::copies::{Frames, Original};
+use super::rules::Work;
 use crate::adoption::NextRuns;
 use crate::checkpoint::LoadError;
+use crate::compression::{Frames, Original};
 use crate::forwarding::Moves;
 use crate::log::WindowBlocks;
 use crate::map::ObjectName;
+use crate::planted::{InjectedBug, is_planted};
 use crate::reach::Reach;
 use crate::record::Header;
 use crate::request::{Reply, Request, Requester};
@@ -28,7 +30,8 @@ use crate::sweep::Swept;
 use crate::{Error, Prepared};
 
 /// The first three come from outside. Each other one ends an operation that the writer has started.
-#[derive(strum::IntoStaticStr)]
+#[derive(strum::IntoStaticStr, strum::EnumDiscriminants)]
+#[strum_discriminants(name(EventKind), vis(pub(super)), derive(strum::EnumCount))]
 pub(super) enum Event {
     Request(Request),
     MetadataChanged(Box<(Revision, Volume)>),
@@ -41,11 +44,15 @@ pub(super) enum Event {
     SealsDue,
     SpaceCheckDue,
     /// An unaligned write has its whole pages now: the first one, and their content.
-    PagesMerged(Result<(u64, Bytes), Error>, Unaligned),
+    PagesMerged {
+        pages: Result<(u64, Bytes), Error>,
+        fua: bool,
+        reply: Reply<()>,
+    },
     /// The peers have answered an append.
     Appended(Sent, Result<(), ReplicationError>),
     Sealed(BlockIndex, Result<(), ReplicationError>),
-    /// What a new window could reach, if that is more.
+    /// The reach that a new window would have, if it is wider.
     PeersCounted(Option<Reach>),
     /// The highest epoch that the peers of a block have seen, if all have answered.
     FencesRead(Option<Epoch>, Reply<bool>),
@@ -57,7 +64,7 @@ pub(super) enum Event {
     INodesReserved(Result<Vec<INodeIndex>, Error>),
     /// Other tasks have run, so the next part of the checkpoint can be encoded.
     EncodingDue,
-    /// With the results of its snapshots.
+    /// The checkpoint is the head. The list has the results of its snapshots.
     CheckpointStored(Result<Vec<Result<SnapshotId, Error>>, Error>),
     PointTaken(Result<SnapshotId, Error>),
     Prepared(Box<WriterRequest>, Option<Prepared>),
@@ -71,7 +78,7 @@ pub(super) enum Event {
     /// Other tasks have run, so a survey or an adoption can take its next step.
     SurveyDue,
     AdoptionDue,
-    /// The forwarding with this ID, of this volume or an ancestor.
+    /// The forwarding with this ID was opened. It belongs to this volume or to an ancestor.
     MovesOpened(VolumeId, INodeIndex, Result<Moves, LoadError>),
     MovesRead(Result<NextRuns, LoadError>),
     ReadAhead,
@@ -110,16 +117,11 @@ pub(super) struct Victim {
     pub(super) frames: Option<Frames>,
 }
 
-/// How an unaligned write is answered.
-pub(super) struct Unaligned {
-    pub(super) fua: bool,
-    pub(super) reply: Reply<()>,
-}
-
 impl Writer {
     /// Takes one event. [`pump`](Self::pump) starts what follows from it.
     pub(super) fn step(&mut self, event: Event) {
-        tracing::trace!(volume = %self.cluster.identity.volume, event = <&str>::from(&event));
+        tracing::trace!(volume = %self.cx.volume(), event = <&str>::from(&event));
+        self.cx.operations.ended(&event);
         match event {
             Event::LockLost(error)
             | Event::PastChecked(Err(error))
@@ -128,50 +130,132 @@ impl Writer {
             | Event::INodesReserved(Err(error))
             | Event::CheckpointStored(Err(error))
             | Event::Deleted(_, Err(error)) => self.fail(error),
-            Event::Appended(Sent { index, .. }, Err(error)) | Event::Sealed(index, Err(error)) => {
-                self.peers_lost(index, error)
-            }
+            // These only end an exclusive operation, or give `pump` a turn.
+            Event::Yielded
+            | Event::SpaceCheckDue
+            | Event::PastChecked(Ok(()))
+            | Event::Reported
+            | Event::FormatRaised
+            | Event::SurveyDue
+            | Event::ReadAhead
+            | Event::SweepOverdue => {}
             Event::Request(request) => self.request(request),
-            Event::MetadataChanged(newest) => self.metadata_changed(newest.0, newest.1),
+            Event::MetadataChanged(newest) => self.metadata_changed(newest.0, &newest.1),
             Event::Tick => self.tick(),
-            Event::Yielded => self.buffer.is_yielding = false,
-            Event::PastChecked(Ok(())) => self.windows.is_checking_past = false,
-            Event::Reported => {}
             Event::LingerOver => self.buffer.end_linger(),
-            Event::SealsDue => self.seals_due(),
-            Event::SpaceCheckDue => self.admission.is_space_check_scheduled = false,
-            Event::PagesMerged(merged, write) => self.pages_merged(merged, write),
-            Event::Appended(sent, Ok(())) => self.appended(&sent),
-            Event::Sealed(index, Ok(())) => self.log.sealed(index),
-            Event::PeersCounted(possible) => self.peers_counted(possible),
-            Event::FencesRead(newest, reply) => self.fences_read(newest, reply),
-            Event::WindowCommitted(Ok(window)) => self.window_committed(window),
+            Event::SealsDue => self.cx.send_seals(),
+            Event::PagesMerged { pages: Err(error), reply, .. } => _ = reply.send(Err(error)),
+            Event::PagesMerged { pages: Ok((page, data)), fua, reply } => {
+                if self.phase.takes_changes() {
+                    self.accept_pages(page, data.into(), fua, reply);
+                }
+            }
+            Event::Appended(sent, Ok(())) => self.cx.appended(&sent),
+            Event::Sealed(index, Ok(())) => self.cx.log.sealed(index),
+            Event::Appended(Sent { index, .. }, Err(error)) | Event::Sealed(index, Err(error)) => {
+                self.peers_failed(index, error);
+            }
+            Event::PeersCounted(wider) => self.peers_counted(wider),
+            Event::FencesRead(Some(newest), _reply) if newest > self.cx.epoch() => {
+                self.fail(Error::TakenOver { newest });
+            }
+            Event::FencesRead(newest, reply) => _ = reply.send(Ok(newest.is_some())),
+            Event::WindowCommitted(Ok(window)) => self.windows.add(&mut self.cx, window),
             Event::LogMoved(closed, head, Ok(window)) => self.log_moved(closed, head, window),
-            Event::MapLoaded(name, bytes) => self.object_loaded(name, bytes),
+            Event::MapLoaded(name, bytes) => self.map_loaded(name, bytes),
             Event::INodesReserved(Ok(inodes)) => self.checkpoints.inodes_reserved(inodes),
             Event::EncodingDue => self.encode_checkpoint(),
             Event::CheckpointStored(Ok(taken)) => self.checkpoint_stored(taken),
-            Event::PointTaken(taken) => self.point_taken(taken),
-            Event::Prepared(request, prepared) => self.request_prepared(*request, prepared),
-            Event::GroupArrived(request, step, result) => self.group_arrived(request, step, result),
-            Event::Resized(requester, result) => self.end_resize(requester, result),
-            Event::Flattened(waiting, result) => {
-                waiting.into_iter().for_each(|it| self.answer(it, result.clone()))
+            Event::PointTaken(taken) => {
+                self.history.taken(&self.cx, self.checkpoints.head(), taken)
             }
-            Event::FormatRaised => self.is_raising_format = false,
-            Event::SurveyDue => self.collector.is_yielding = false,
-            Event::AdoptionDue => self.adopting.is_due = true,
-            Event::MovesOpened(volume, id, moves) => self.moves_opened(volume, id, moves),
-            Event::MovesRead(runs) => self.moves_read(runs),
-            Event::ReadAhead => self.scans.is_reading_ahead = false,
+            Event::Prepared(request, prepared) => self.request_prepared(&request, prepared),
+            Event::GroupArrived(request, step, result) => self.group_arrived(request, step, result),
+            Event::Resized(requester, result) => self.resizing.end(&self.cx, requester, result),
+            Event::Flattened(waiting, result) => {
+                waiting.into_iter().for_each(|requester| self.cx.answer(requester, result.clone()));
+            }
+            Event::AdoptionDue => self.adopting.wake(),
+            Event::MovesOpened(volume, id, moves) => {
+                self.adopting.opened(&self.cx, volume, id, moves)
+            }
+            Event::MovesRead(runs) => self.adopting.runs_read(&self.cx, runs),
             Event::ChunkRead(chunk, pages, frames) => self.chunk_read(chunk, pages, frames),
-            Event::SweepOverdue => self.awaits_sweep = false,
-            Event::VictimRead(victim, took) => self.victim_read(victim, took),
-            Event::VictimCompressed(victim) => self.collected(victim),
-            Event::RestOver => self.collector.rests -= 1,
+            Event::VictimRead(victim, took) => self.collector.victim_read(&self.cx, victim, took),
+            Event::VictimCompressed(victim) => self.collector.victim_ready(victim),
+            Event::RestOver => self.collector.rest_over(),
             Event::Deleted(count, Ok(failed)) => self.deleted(count, &failed),
             Event::SpaceReported(count) => self.reclaimer.reported(count),
             Event::Swept(result) => self.swept(result),
+        }
+    }
+
+    /// Peers of a block failed an append or a seal.
+    fn peers_failed(&mut self, index: BlockIndex, error: ReplicationError) {
+        let lost = match error {
+            ReplicationError::Fenced { newest } => return self.fail(Error::TakenOver { newest }),
+            ReplicationError::Lost { failed } => failed,
+        };
+        // Otherwise it is a late error of a block that is stored on other peers already.
+        if self.may(Work::MoveAfterFailure) && self.cx.log.is_open(index) {
+            let volume = self.cx.volume();
+            tracing::warn!(%volume, ?lost, "peers failed; continuing without them");
+            self.reclaimer.peers_failed(&lost);
+            self.windows.leave(&mut self.cx, self.checkpoints.head(), lost.into_iter().collect());
+        }
+    }
+
+    fn peers_counted(&mut self, wider: Option<Reach>) {
+        let Some(wider) = wider.filter(|_| !is_planted(InjectedBug::ReturnedPeer)) else { return };
+        if self.may(Work::Move) {
+            self.windows.widen(&mut self.cx, self.checkpoints.head(), &wider);
+        } else {
+            self.windows.check_later();
+        }
+    }
+
+    fn log_moved(&mut self, closed: Vec<BlockIndex>, head: Option<Head>, window: WindowBlocks) {
+        closed.into_iter().for_each(|index| self.cx.log.sealed(index));
+        match head {
+            Some(head) => {
+                self.checkpoints.head_moved(head);
+                self.cx.log.skip_to(window.first);
+            }
+            None => self.checkpoints.make_due(),
+        }
+        self.windows.add(&mut self.cx, window);
+    }
+
+    fn map_loaded(&mut self, name: ObjectName, bytes: Result<Bytes, LoadError>) {
+        match self.paging.loaded(&mut self.cx, self.checkpoints.head(), name, bytes) {
+            Ok(parked) => {
+                self.adopting.wake();
+                parked.into_iter().for_each(|request| self.look_up(request));
+            }
+            Err(error) => self.fail(error.into()),
+        }
+    }
+
+    fn request_prepared(&mut self, request: &WriterRequest, prepared: Option<Prepared>) {
+        if let Some(prepared) = prepared
+            && self.phase.takes_changes()
+            && self.tasks.prepared(request.id, prepared)
+        {
+            self.begin_task(request);
+            self.group.follow(request);
+        }
+    }
+
+    fn group_arrived(&mut self, request: WriterRequestId, step: Step, result: Result<(), Error>) {
+        if let Some(snapshot) = self.group.arrived(&self.cx, request, step, result) {
+            self.snapshot(snapshot);
+        }
+    }
+
+    fn chunk_read(&mut self, chunk: u64, pages: Vec<Original>, frames: Frames) {
+        // Otherwise the chunk is read again later.
+        if pages.is_empty() || self.may_reorder() {
+            self.scans.reorder(&mut self.cx, &self.reclaimer, chunk, pages, frames);
         }
     }
 }

@@ -4,57 +4,65 @@
 //! parts of the map that are stored in the parent's INodes. When the head has no reference to the
 //! parent, the metadata is told that the parent is no longer needed.
 
-use torus_metadata_core::{Command, Refusal};
+use torus_metadata_core::{Command, Head, Refusal};
 
-use super::{Event, Writer};
+use super::context::Context;
+use super::event::Event;
 use crate::Error;
 use crate::checkpoint::MAX_REWRITE;
 use crate::request::Requester;
 
-impl Writer {
-    /// Copies the data that is still in the parent's blocks.
-    pub(super) fn flatten(&mut self, requester: Requester<()>) {
-        self.tasks.flattening.push(requester);
-        self.collector.map_changed();
-        self.adopting.is_due = true;
+#[derive(Default)]
+pub(super) struct Flattening {
+    waiting: Vec<Requester<()>>,
+}
+
+impl Flattening {
+    pub(super) fn request(&mut self, requester: Requester<()>) {
+        self.waiting.push(requester);
     }
 
-    /// Commits that the parent is no longer needed, when the head's checkpoint has no reference to
-    /// it.
-    pub(super) fn continue_flatten(&mut self) {
-        let totals = self.map.table.totals();
-        let is_due = !self.tasks.flattening.is_empty() && totals.foreign_pages == 0;
-        if !is_due || self.checkpoints.is_running() || self.checkpoints.is_map_ahead {
-            return;
-        }
-        let volume = self.cluster.identity.volume;
-        let foreign = self.map.index().foreign_inodes(volume);
-        let is_own = self.checkpoints.head.volume == volume;
-        if totals.foreign_blocks == 0 && foreign.is_empty() && is_own {
-            self.commit_flattened();
-        } else if self.map.rewrite_inodes(&foreign, MAX_REWRITE.max(self.paging.limit as u64)) {
-            // A clone of an empty volume has nothing to rewrite, but still needs a checkpoint of
-            // its own.
-            (self.checkpoints.is_map_ahead, self.checkpoints.is_due) = (true, true);
-        }
+    pub(super) fn is_running(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
-    fn commit_flattened(&mut self) {
-        let waiting = std::mem::take(&mut self.tasks.flattening);
-        let (cluster, identity) = (self.cluster.clone(), self.cluster.identity);
+    pub(super) fn stop(&mut self) {
+        self.waiting.clear();
+    }
+
+    /// Takes the steps that follow the copies. Returns whether the map was rewritten, and needs a checkpoint.
+    #[must_use]
+    pub(super) fn finish(&mut self, cx: &mut Context, head: &Head) -> bool {
+        let totals = cx.map.table.totals();
+        if totals.foreign_pages > 0 {
+            return false;
+        }
+        let foreign = cx.map.index().foreign_inodes(cx.volume());
+        // A clone of an empty volume has nothing to rewrite, but still needs a checkpoint of its own.
+        if totals.foreign_blocks > 0 || !foreign.is_empty() || head.volume != cx.volume() {
+            return cx.map.rewrite_inodes(&foreign, MAX_REWRITE.max(cx.options.map_bytes as u64));
+        }
+        self.commit(cx);
+        false
+    }
+
+    fn commit(&mut self, cx: &Context) {
+        let waiting = std::mem::take(&mut self.waiting);
         let requests = waiting.iter().filter_map(Requester::in_metadata).map(Some);
+        let command =
+            |request| Command::CommitFlattened { volume: cx.volume(), epoch: cx.epoch(), request };
         // The last command has no request, as the others may have been withdrawn.
-        let requests: Vec<_> = requests.chain([None]).collect();
+        let commands: Vec<_> = requests.chain([None]).map(command).collect();
+        let cluster = cx.cluster.clone();
         let committed = async move {
-            for request in requests {
-                let (volume, epoch) = (identity.volume, identity.epoch);
-                match cluster.execute(Command::CommitFlattened { volume, epoch, request }).await {
+            for command in commands {
+                match cluster.execute(command).await {
                     Ok(_) | Err(Error::Refused(Refusal::NoSuchRequest)) => {}
                     Err(error) => return Err(error),
                 }
             }
             Ok(())
         };
-        self.start(committed, |result| Event::Flattened(waiting, result));
+        cx.operations.start(committed, |result| Event::Flattened(waiting, result));
     }
 }

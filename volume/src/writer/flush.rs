@@ -14,14 +14,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
-use super::event::Sent;
-use super::{Event, Writer};
+use super::context::Context;
+use super::event::Event;
 use crate::journal::Journal;
-use crate::log::PoolOp;
 use crate::overlay::{Overlay, Untried, WriteData};
-use crate::record::PAGE;
+use crate::record::{PAGE, Stamp};
+use crate::recovery::Tail;
 use crate::request::Reply;
 
 /// Without a flush, writes are batched up to this many bytes (or as many as are in flight, if more)
@@ -47,13 +46,12 @@ enum Linger {
 /// The accepted writes that are not in records yet, and the flushes that are not answered yet.
 #[derive(Default)]
 pub(super) struct Buffer {
-    pub(super) writes: Overlay,
-    pub(super) journal: Option<Journal>,
+    writes: Overlay,
+    journal: Option<Journal>,
     linger: Linger,
-    pub(super) is_yielding: bool,
     /// Whether a flush was requested since the timer was last started.
     has_flushed: bool,
-    /// Accepted since the last flush.
+    /// Bytes that were accepted since the last flush.
     unflushed_bytes: u64,
     /// Flushes without a sync, oldest first. Each with the number of writes that it covers.
     requested: VecDeque<(u64, Reply<()>)>,
@@ -62,6 +60,41 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
+    /// A buffer with the writes at the end of a recovered log.
+    pub(super) fn with_tail(tail: Option<&Tail>) -> Self {
+        let mut buffer = Self::default();
+        tail.iter().for_each(|tail| tail.replay(&mut buffer.writes));
+        buffer
+    }
+
+    /// Adds the writes that a former process has acknowledged, and goes on with its journal.
+    pub(super) fn replay(&mut self, cx: &Context, mut journal: Journal) {
+        // Some of these writes may be in the log already. One stamp for all keeps any second from ending among them.
+        self.stamp(cx, cx.status.size());
+        journal.replay(&mut self.writes, cx.status.size().div_ceil(PAGE.into()));
+        self.journal = Some(journal);
+    }
+
+    pub(super) fn writes(&self) -> &Overlay {
+        &self.writes
+    }
+
+    pub(super) fn journal(&mut self) -> Option<&mut Journal> {
+        self.journal.as_mut()
+    }
+
+    /// The head refers to this writer's log from now on.
+    pub(super) fn log_committed(&mut self) {
+        self.journal.as_mut().map(Journal::log_committed);
+    }
+
+    /// Notes the time and the volume's size for the writes that are accepted next, if the volume has a history.
+    pub(super) fn stamp(&mut self, cx: &Context, size: u64) {
+        if cx.log.time.is_some() {
+            self.writes.stamp(Stamp { second: cx.second(), size });
+        }
+    }
+
     /// Stops holding writes back, as their time is over.
     pub(super) fn end_linger(&mut self) {
         let are_sent =
@@ -89,14 +122,25 @@ impl Buffer {
         self.journal.as_mut().is_none_or(|journal| journal.push(number, page, count, data))
     }
 
+    /// Answers a write, at once or when it is durable.
+    pub(super) fn acknowledge(&mut self, must_be_durable: bool, reply: Reply<()>) {
+        if must_be_durable {
+            self.flush(reply);
+        } else {
+            // The requester may be gone.
+            let _ = reply.send(Ok(()));
+        }
+    }
+
     /// Answers `reply` when all writes that were accepted so far are durable.
     pub(super) fn flush(&mut self, reply: Reply<()>) {
-        (self.has_flushed, self.unflushed_bytes) = (true, 0);
+        self.has_flushed = true;
+        self.unflushed_bytes = 0;
         self.requested.push_back((self.writes.accepted(), reply));
     }
 
     /// Whether a flush needs a sync.
-    fn needs_sync(&self) -> bool {
+    pub(super) fn needs_sync(&self) -> bool {
         !self.requested.is_empty()
     }
 
@@ -125,131 +169,90 @@ impl Buffer {
         }
     }
 
-    pub(super) fn drop_flushes(&mut self) {
+    /// Drops the flushes, so that they fail.
+    pub(super) fn stop(&mut self) {
         self.requested.clear();
         self.syncing.clear();
     }
-}
 
-impl Writer {
     /// Sends what is due, and answers the flushes whose records are durable.
-    pub(super) fn continue_flushes(&mut self) {
-        let is_due = self.buffer.needs_sync() || self.is_batch_due();
-        let is_behind = !self.buffer.needs_sync() && self.compress_batch(is_due);
-        if is_due && self.can_append() {
-            self.append(if is_behind { Untried::Hold } else { Untried::Send });
+    pub(super) fn send_due(&mut self, cx: &mut Context, may_append: bool, do_writes_wait: bool) {
+        let is_due = self.needs_sync() || self.is_batch_due(cx, do_writes_wait);
+        let is_behind = !self.needs_sync() && self.compress_batch(cx, is_due);
+        if is_due && may_append {
+            self.append(cx, if is_behind { Untried::Hold } else { Untried::Send });
         }
-        match (self.buffer.linger, self.buffer.writes.is_empty()) {
-            (Linger::Over, true) => self.buffer.linger = Linger::No,
+        match (self.linger, self.writes.is_empty()) {
+            (Linger::Over, true) => self.linger = Linger::No,
             (Linger::No, false) => {
-                self.buffer.linger = Linger::Waiting(self.buffer.writes.accepted());
-                let has_flushed = std::mem::take(&mut self.buffer.has_flushed);
-                let linger = if has_flushed || self.is_streaming() { LONG_LINGER } else { LINGER };
-                self.start(tokio::time::sleep(linger), |()| Event::LingerOver);
+                self.linger = Linger::Waiting(self.writes.accepted());
+                let has_flushed = std::mem::take(&mut self.has_flushed);
+                let linger =
+                    if has_flushed || self.is_streaming(cx) { LONG_LINGER } else { LINGER };
+                cx.operations.start(tokio::time::sleep(linger), |()| Event::LingerOver);
             }
             _ => {}
         }
-        // First, as the next process must not replay a write over a later one that is durable.
-        if let Some(journal) = &mut self.buffer.journal {
-            journal.release(self.log.durable());
+        // The journal comes first, as the next process must not replay a write over a later one that is durable.
+        if let Some(journal) = &mut self.journal {
+            journal.release(cx.log.durable());
         }
-        self.buffer.answer_flushes(self.log.durable());
+        self.answer_flushes(cx.log.durable());
     }
 
     /// Whether the client has written much without a flush. Its writes are sent as whole blocks, which a peer stores with one call.
-    fn is_streaming(&self) -> bool {
-        self.buffer.unflushed_bytes >= self.options.buffer_bytes as u64 / 4
-    }
-
-    /// Whether records can be written now.
-    pub(super) fn can_append(&self) -> bool {
-        let is_paused = self.windows.is_moving() || self.checkpoints.is_append_paused;
-        // A flush would otherwise wait for one sync after another.
-        !is_paused && (self.buffer.needs_sync() || self.unsealed_excess() == 0)
+    fn is_streaming(&self, cx: &Context) -> bool {
+        self.unflushed_bytes >= cx.options.buffer_bytes as u64 / 4
     }
 
     /// Takes a step in compressing the batch. Returns whether another must follow.
-    fn compress_batch(&mut self, is_due: bool) -> bool {
-        let compressor = self.status.compressor();
-        let is_behind = compressor.is_on() && self.buffer.writes.compress(compressor, is_due);
+    fn compress_batch(&mut self, cx: &mut Context, is_due: bool) -> bool {
+        let compressor = cx.status.compressor();
+        let is_behind = compressor.is_on() && self.writes.compress(compressor, is_due);
         if is_behind {
-            self.continue_after_others();
+            cx.operations.wake_soon(Event::Yielded);
         }
         is_behind
     }
 
-    /// Has the loop take the next step after other tasks have run.
-    fn continue_after_others(&mut self) {
-        if !std::mem::replace(&mut self.buffer.is_yielding, true) {
-            self.start(tokio::task::yield_now(), |()| Event::Yielded);
-        }
-    }
-
     /// Whether the batch is large enough or has waited long enough.
-    fn is_batch_due(&self) -> bool {
-        let block_size = self.cluster.identity.block_size as usize;
-        let wanted = match self.is_streaming() {
-            true => self.options.buffer_bytes / 4,
-            false => self.log.unacknowledged(),
+    fn is_batch_due(&self, cx: &Context, do_writes_wait: bool) -> bool {
+        let block_size = cx.block_size() as usize;
+        let wanted = match self.is_streaming(cx) {
+            true => cx.options.buffer_bytes / 4,
+            false => cx.log.unacknowledged(),
         };
         let enough = wanted.min(block_size).max(BATCH_BYTES);
-        let is_due = self.buffer.linger == Linger::Over || self.buffer.writes.bytes() >= enough;
+        let is_due = self.linger == Linger::Over || self.writes.bytes() >= enough;
         // Writes that wait for buffer space need the batch to be sent.
-        (is_due || self.admission.is_waiting()) && self.log.unacknowledged() < self.flight.limit()
+        (is_due || do_writes_wait) && cx.has_room_in_flight()
     }
 
     /// Writes buffered operations into records and sends them, about a block at a time: the peers work on it while this
     /// task goes on. Requests a sync when all that a flush covers is in records.
-    pub(super) fn append(&mut self, untried: Untried) {
+    pub(super) fn append(&mut self, cx: &mut Context, untried: Untried) {
         // The next block of a stream is begun when it can be filled.
-        let enough = if self.is_streaming() { 1 } else { self.cluster.identity.block_size.into() };
+        let enough = if self.is_streaming(cx) { 1 } else { cx.block_size().into() };
         let mut placed = Vec::new();
         let cache = |run, content| placed.push((run, content));
-        let mut ops =
-            self.log.append(&mut self.buffer.writes, &mut self.map, enough, untried, cache);
-        if let Some(journal) = &mut self.buffer.journal {
-            journal.appended(self.log.sequence(), self.buffer.writes.taken());
+        let mut ops = cx.log.append(&mut self.writes, &mut cx.map, enough, untried, cache);
+        if let Some(journal) = &mut self.journal {
+            journal.appended(cx.log.sequence(), self.writes.taken());
         }
-        if !ops.is_empty() && !self.buffer.writes.is_empty() {
-            self.continue_after_others();
+        if !ops.is_empty() && !self.writes.is_empty() {
+            cx.operations.wake_soon(Event::Yielded);
         }
-        let is_covered = self.buffer.is_covered();
+        let is_covered = self.is_covered();
         if is_covered {
-            self.log.request_sync(&mut ops);
-            self.buffer.sync_requested(self.log.sequence());
+            cx.log.request_sync(&mut ops);
+            self.sync_requested(cx.log.sequence());
         }
-        ops.into_iter().for_each(|op| self.send(op));
+        ops.into_iter().for_each(|op| cx.send(op));
         if is_covered {
-            self.send_seals();
+            cx.send_seals();
         }
         // The peers work meanwhile.
-        self.cluster.cache.put_all(placed);
-    }
-
-    /// Sends an append, or holds a seal back.
-    pub(super) fn send(&mut self, op: PoolOp) {
-        match op {
-            PoolOp::Append { peers, append, end } => {
-                let (index, sync, bytes) = (append.block.index, append.sync, append.data.length());
-                if sync {
-                    // They go first, so that they share its sync.
-                    self.send_seals();
-                }
-                let sent = Sent { index, end, sync, bytes, at: Instant::now() };
-                self.start(self.cluster.pool.append(peers, append), |result| {
-                    Event::Appended(sent, result)
-                });
-            }
-            PoolOp::Seal { peers, block, seal } => self.seals.hold(peers, block, seal),
-        }
-    }
-
-    pub(super) fn appended(&mut self, sent: &Sent) {
-        // The times of others cannot be compared.
-        if !sent.sync && 2 * sent.bytes >= BATCH_BYTES {
-            self.flight.acknowledged(sent.bytes, sent.at.elapsed(), self.log.unacknowledged());
-        }
-        self.log.acknowledged(sent.index, sent.end, sent.sync);
+        cx.cluster.cache.put_all(placed);
     }
 }
 
@@ -265,7 +268,9 @@ mod tests {
     /// needs a sync.
     #[track_caller]
     fn check(script: &str, expected: Expect) {
-        let (mut buffer, mut waiting, mut output) = (Buffer::default(), Vec::new(), Vec::new());
+        let mut buffer = Buffer::default();
+        let mut waiting = Vec::new();
+        let mut output = Vec::new();
         for (position, step) in script.split_whitespace().enumerate() {
             let word = step.trim_end_matches(|c: char| c.is_ascii_digit());
             let record = step[word.len()..].parse().unwrap_or_default();

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::VolumeId;
-use torus_metadata_core::{Command, Step, WriterRequest, WriterRequestId};
+use torus_metadata_core::{Command, Step, Volume, WriterRequest, WriterRequestId};
 
-use super::{Event, Writer};
+use super::context::Context;
+use super::event::Event;
 use crate::Error;
 use crate::groups::Groups;
 use crate::request::NewSnapshot;
 
 /// The group snapshot whose content is not fixed yet.
-#[derive(Default)]
 pub(super) struct Group {
     /// Where this volume meets the others.
-    pub(super) groups: Groups,
+    groups: Groups,
     joined: Option<Joined>,
 }
 
@@ -29,14 +29,22 @@ struct Joined {
 }
 
 impl Group {
+    pub(super) fn new(groups: Groups) -> Self {
+        Self { groups, joined: None }
+    }
+
     /// Whether writes are paused for it.
     pub(super) fn is_paused(&self) -> bool {
         self.joined.as_ref().is_some_and(|joined| joined.step == Some(Step::Paused))
     }
 
-    /// Leaves the group unless its request is one of `open`.
-    pub(super) fn retain(&mut self, open: &BTreeSet<WriterRequestId>) {
-        self.joined.take_if(|joined| !open.contains(&joined.request));
+    /// Leaves the group if its request was answered or withdrawn.
+    pub(super) fn metadata_changed(&mut self, volume: &Volume) {
+        self.joined.take_if(|joined| volume.requests.iter().all(|open| open.id != joined.request));
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.joined = None;
     }
 
     /// The metadata has this version of a request now.
@@ -53,68 +61,65 @@ impl Group {
             self.groups.note(joined.request, *step, *volume);
         }
     }
-}
 
-impl Writer {
     /// Another client requests a snapshot of these volumes.
-    pub(super) fn snapshot_of_group(
+    pub(super) fn join(
         &mut self,
+        cx: &Context,
         request: WriterRequestId,
         members: BTreeSet<VolumeId>,
         snapshot: NewSnapshot,
     ) {
-        if self.tasks.group.joined.is_some() {
-            return self.answer(snapshot.requester, Err(Error::Busy));
+        if self.joined.is_some() {
+            return cx.answer(snapshot.requester, Err(Error::Busy));
         }
-        self.tasks.group.joined =
-            Some(Joined { request, members, snapshot, step: None, reported: None });
+        self.joined = Some(Joined { request, members, snapshot, step: None, reported: None });
     }
 
-    /// Reports that this volume is ready for its group snapshot. It is not while the log moves or a
-    /// checkpoint is stored: the snapshot needs the next checkpoint, and writes would be paused
-    /// until then.
-    pub(super) fn join_group(&mut self) {
-        let is_busy = self.windows.is_moving() || self.checkpoints.is_running();
-        if !is_busy && self.tasks.group.joined.as_ref().is_some_and(|it| it.step.is_none()) {
-            self.take_step(Step::Ready);
-        }
+    /// Whether this volume has joined a group, and has not reported yet that it is ready.
+    pub(super) fn is_joining(&self) -> bool {
+        self.joined.as_ref().is_some_and(|joined| joined.step.is_none())
     }
 
-    fn take_step(&mut self, step: Step) {
-        let Some(joined) = &mut self.tasks.group.joined else { return };
+    pub(super) fn report_ready(&mut self, cx: &Context) {
+        self.take_step(cx, Step::Ready);
+    }
+
+    fn take_step(&mut self, cx: &Context, step: Step) {
+        let Some(joined) = &mut self.joined else { return };
         joined.step = Some(step);
-        let (request, members) = (joined.request, joined.members.clone());
-        let (volume, epoch) = (self.cluster.identity.volume, self.cluster.identity.epoch);
+        let request = joined.request;
+        let members = joined.members.clone();
+        let volume = cx.volume();
         if joined.reported.is_some() {
-            let (cluster, group) = (self.cluster.clone(), members.iter().copied().collect());
-            let report = Command::TakeStep { volume, epoch, request, group, step };
+            let group = members.iter().copied().collect();
             // If this fails, the others time out.
-            self.start(async move { cluster.execute(report).await }, |_| Event::Reported);
+            cx.report(Command::TakeStep { volume, epoch: cx.epoch(), request, group, step });
         }
-        let arrived = self.tasks.group.groups.arrive(request, step, volume, members);
-        self.tasks.group.note_reported();
-        self.start(arrived, move |result| Event::GroupArrived(request, step, result));
+        let arrived = self.groups.arrive(request, step, volume, members);
+        self.note_reported();
+        cx.operations.start(arrived, move |result| Event::GroupArrived(request, step, result));
     }
 
-    /// All volumes of the group have taken a step, or the group timed out.
-    pub(super) fn group_arrived(
+    /// All volumes of the group have taken a step, or the group timed out. Returns the snapshot when it must be taken.
+    pub(super) fn arrived(
         &mut self,
+        cx: &Context,
         request: WriterRequestId,
         step: Step,
         result: Result<(), Error>,
-    ) {
+    ) -> Option<NewSnapshot> {
         // It may have been withdrawn.
-        let Some(joined) = self.tasks.group.joined.take_if(|it| it.request == request) else {
-            return;
-        };
+        let joined = self.joined.take_if(|joined| joined.request == request)?;
         match (result, step) {
             (Ok(()), Step::Ready) => {
-                self.tasks.group.joined = Some(joined);
-                self.take_step(Step::Paused);
+                self.joined = Some(joined);
+                self.take_step(cx, Step::Paused);
             }
             // Writes stay paused until the checkpoint is prepared.
-            (Ok(()), Step::Paused) => self.snapshot(joined.snapshot),
-            (Err(error), _) => self.answer(joined.snapshot.requester, Err(error)),
+            (Ok(()), Step::Paused) => return Some(joined.snapshot),
+            (Err(error), _) => cx.answer(joined.snapshot.requester, Err(error)),
         }
+        None
     }
 }

@@ -1,89 +1,71 @@
 //! Answers reads and other questions about pages: from the buffer of writes, from recent blocks of
 //! the log, or from peers.
 
-use super::Writer;
-use crate::Error;
-use crate::overlay::Page;
+use super::context::Context;
+use super::metering::Metering;
+use super::reclaim::Reclaimer;
+use crate::cluster::Cluster;
+use crate::overlay::{Overlay, Page};
 use crate::read::{Located, Piece};
 use crate::request::Request;
 
-impl Writer {
-    /// Answers a question when its part of the map is loaded.
-    pub(super) fn look_up(&mut self, request: Request) {
-        let (page, count) = request.pages();
-        let error = match &self.stopped {
-            // The new writer may have changed the pages since.
-            Some(error @ (Error::TakenOver { .. } | Error::WentBack)) => Some(error.clone()),
-            _ => self.paging.error(page, count),
-        };
-        if let Some(error) = error {
-            return request.refuse(error);
-        }
-        let is_ready = match request {
-            Request::Leaves { .. } => self.map.stored_leaves_ready(page, count),
-            _ => self.map.ready(page, count),
-        };
-        match (is_ready, &self.stopped) {
-            (true, _) => {
-                let is_read = matches!(request, Request::Read { .. });
-                self.answer_lookup(request);
-                if is_read {
-                    self.note_read(page, count);
-                }
-            }
-            (false, None | Some(Error::ReadOnly)) => self.paging.parked.push(request),
-            // A failed volume serves only what is loaded.
-            (false, Some(_)) => {}
-        }
+/// The present content of the volume. The map must be ready for the pages that are looked up.
+pub(super) struct Lookup<'a> {
+    cx: &'a Context,
+    writes: &'a Overlay,
+}
+
+impl<'a> Lookup<'a> {
+    pub(super) fn new(cx: &'a Context, writes: &'a Overlay) -> Self {
+        Self { cx, writes }
     }
 
-    pub(super) fn skip_holes(&self, page: u64) -> Result<Option<u64>, Error> {
-        match &self.stopped {
-            Some(error @ (Error::TakenOver { .. } | Error::WentBack)) => Err(error.clone()),
-            _ => Ok(self
-                .buffer
-                .writes
-                .first_from(page)
-                .into_iter()
-                .chain(self.map.skip_holes(page))
-                .min()),
-        }
+    pub(super) fn cluster(&self) -> &Cluster {
+        &self.cx.cluster
     }
 
-    fn answer_lookup(&self, request: Request) {
+    /// The first page from this one on that may have data.
+    pub(super) fn skip_holes(&self, page: u64) -> Option<u64> {
+        self.writes.first_from(page).into_iter().chain(self.cx.map.skip_holes(page)).min()
+    }
+
+    pub(super) fn answer(&self, request: Request, reclaimer: &Reclaimer, meter: Option<&Metering>) {
         let (page, count) = request.pages();
         // The requester may be gone.
         match request {
-            Request::Read { reply, .. } => _ = reply.send(Ok(self.locate(page, count))),
+            Request::Read { reply, .. } => {
+                let pieces = self.pieces(page, count);
+                let located = if pieces.iter().all(Piece::is_loaded) {
+                    meter.iter().for_each(|meter| meter.count_cache_hit());
+                    Located::Loaded(pieces.into_iter().map(Piece::into_content).collect())
+                } else {
+                    Located::Stored(pieces, self.cx.cluster.clone(), reclaimer.reader())
+                };
+                let _ = reply.send(Ok(located));
+            }
             Request::Mapped { reply, .. } => _ = reply.send(Ok(self.mapped_runs(page, count))),
             Request::Places { reply, .. } => {
                 let mut runs = Vec::new();
-                self.map.lookup(page, count, |run| runs.push((run.count, self.map.resolve(run))));
+                self.cx
+                    .map
+                    .lookup(page, count, |run| runs.push((run.count, self.cx.map.resolve(run))));
                 let _ = reply.send(Ok(runs));
             }
             Request::Leaves { reply, .. } => {
-                let _ = reply.send(Ok(self.map.stored_leaves(page, count)));
+                let _ = reply.send(Ok(self.cx.map.stored_leaves(page, count)));
             }
-            _ => {}
+            _ => unreachable!("only questions about pages are looked up"),
         }
-    }
-
-    fn locate(&self, page: u64, count: u32) -> Located {
-        let pieces = self.pieces(page, count);
-        if !pieces.iter().all(Piece::is_loaded) {
-            return Located::Stored(pieces, self.cluster.clone(), self.reclaimer.reader());
-        }
-        self.metering.iter().for_each(|it| it.count_cache_hit());
-        Located::Loaded(pieces.into_iter().map(Piece::into_content).collect())
     }
 
     /// The content of pages: the parts in memory, and the places of the rest.
     pub(super) fn pieces(&self, page: u64, count: u32) -> Vec<Piece> {
         let mut pieces = Vec::new();
-        let (mut from, end) = (page, page + u64::from(count));
-        let buffered = if self.buffer.writes.is_empty() { end..end } else { page..end };
+        let mut from = page;
+        let end = page + u64::from(count);
+        let buffered = if self.writes.is_empty() { end..end } else { page..end };
         for page in buffered {
-            if let Some(content) = self.buffer.writes.page(page) {
+            if let Some(content) = self.writes.page(page) {
                 self.stored_pieces(from, page, &mut pieces);
                 pieces.push(match content {
                     Page::Data(data) => Piece::data(data),
@@ -100,20 +82,20 @@ impl Writer {
         if from == end {
             return;
         }
-        self.map.lookup(from, (end - from) as u32, |run| {
-            let Some(stored) = self.map.resolve(run) else {
+        self.cx.map.lookup(from, (end - from) as u32, |run| {
+            let Some(stored) = self.cx.map.resolve(run) else {
                 return pieces.push(Piece::hole(run.count));
             };
             // The log has such pages too, but only compressed.
             if stored.is_compressed()
-                && self.log.is_open_block(stored.block)
-                && let Some(pages) = self.cluster.cache.get(stored)
+                && self.cx.log.is_open_block(stored.block)
+                && let Some(pages) = self.cx.cluster.cache.get(stored)
             {
                 return pieces.push(Piece::data(pages));
             }
-            match stored.in_log(&self.log, self.cluster.cipher.as_ref()) {
+            match stored.in_log(&self.cx.log, self.cx.cluster.cipher.as_ref()) {
                 Some(here) => pieces.extend(here),
-                None => pieces.push(stored.in_cache(&self.cluster.cache)),
+                None => pieces.push(stored.in_cache(&self.cx.cluster.cache)),
             }
         });
     }
@@ -125,13 +107,13 @@ impl Writer {
             Some((pages, last)) if *last == mapped => *pages += count,
             _ => runs.push((count, mapped)),
         };
-        self.map.lookup(page, count, |run| {
-            if self.buffer.writes.is_empty() {
+        self.cx.map.lookup(page, count, |run| {
+            if self.writes.is_empty() {
                 add(run.count, run.location.is_some());
                 return;
             }
             for page in run.page..run.page + u64::from(run.count) {
-                let pending = self.buffer.writes.page(page).map(|content| content != Page::Zero);
+                let pending = self.writes.page(page).map(|content| content != Page::Zero);
                 add(1, pending.unwrap_or(run.location.is_some()));
             }
         });

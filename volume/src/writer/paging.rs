@@ -3,11 +3,14 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use torus_blockstore::INodeRef;
+use torus_metadata_core::Head;
 
-use super::{Event, Writer};
+use super::context::Context;
+use super::event::Event;
 use crate::Error;
 use crate::checkpoint::LoadError;
-use crate::map::ObjectName;
+use crate::map::{Map, ObjectName};
 use crate::request::Request;
 
 /// The memory of a full branch, in bytes.
@@ -20,11 +23,11 @@ const MIN_PATCH_BYTES: usize = 4 << 20;
 
 /// The requests that wait for the map, and its memory.
 pub(super) struct Paging {
-    pub(super) parked: Vec<Request>,
+    parked: Vec<Request>,
     /// Pages whose part of the map could not be read. The next tick tries again.
     lost: Vec<(Range<u64>, LoadError)>,
     /// Memory for leaves of the map, in bytes.
-    pub(super) limit: usize,
+    limit: usize,
     /// Leaves are evicted when they take more memory than this, in bytes.
     evict_above: usize,
     /// The same for patches.
@@ -61,66 +64,71 @@ impl Paging {
     pub(super) fn checkpoint_stored(&mut self) {
         self.evict_above = self.limit;
     }
-}
 
-impl Writer {
-    /// Reads what the map needs, and evicts leaves above the memory limit.
-    pub(super) fn start_loads(&mut self) {
-        for (name, place) in self.map.take_loads() {
-            let loaded = self.cluster.clone().load(place);
-            self.start(loaded, move |bytes| Event::MapLoaded(name, bytes));
+    /// Keeps a request until the next part of the map is loaded.
+    pub(super) fn park(&mut self, request: Request) {
+        self.parked.push(request);
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.parked.clear();
+    }
+
+    /// Reads what the map needs.
+    pub(super) fn start_loads(&self, cx: &mut Context) {
+        for (name, place) in cx.map.take_loads() {
+            let loaded = cx.cluster.clone().load(place);
+            cx.operations.start(loaded, move |bytes| Event::MapLoaded(name, bytes));
         }
-        self.unload_branches();
-        if self.map.patch_memory() > self.paging.evict_patches_above {
-            let limit = (self.paging.limit / 2).max(MIN_PATCH_BYTES);
-            self.map.evict_patches(limit, self.checkpoints.running_inode());
-            self.paging.evict_patches_above = self.map.patch_memory().max(limit) + limit / 8;
+    }
+
+    /// Gives an object to the map, and returns the requests that have waited. After an error, the map cannot be used.
+    pub(super) fn loaded(
+        &mut self,
+        cx: &mut Context,
+        head: &Head,
+        name: ObjectName,
+        bytes: Result<Bytes, LoadError>,
+    ) -> Result<Vec<Request>, LoadError> {
+        match bytes {
+            Ok(bytes) => {
+                let inode = head.inode_ref();
+                cx.map.finish_load(name, &bytes).ok_or(LoadError::Format { inode })?;
+            }
+            Err(error) => {
+                let pages = cx.map.give_up_load(name).ok_or_else(|| error.clone())?;
+                tracing::error!(volume = %cx.volume(), ?pages, %error, "a part of the map is lost");
+                self.lost.push((pages, error));
+            }
         }
-        if self.map.leaf_memory() <= self.paging.evict_above {
-            return;
-        }
-        // Leaves of the checkpoint in progress cannot be evicted: they may not be written yet.
-        let (limit, running) = (self.paging.limit, self.checkpoints.running_inode());
-        let fits = self.map.evict(limit, running);
-        // A search of all leaves is expensive, so it is repeated only after more were loaded.
-        self.paging.evict_above = if fits { limit } else { self.map.leaf_memory() + limit / 8 };
-        // Changed leaves can be evicted only after a checkpoint. Half of the memory is for changes
-        // that are made while it is stored.
-        let is_full = !fits && running.is_none();
-        self.checkpoints.is_due |= is_full || self.map.dirty_bytes() > limit as u64 / 2;
+        Ok(std::mem::take(&mut self.parked))
     }
 
     /// Branches may take a quarter of what leaves may take.
-    fn unload_branches(&mut self) {
-        let kept = (self.paging.limit / 4 / BRANCH_BYTES).max(MIN_BRANCHES);
-        let needs_all = self.checkpoints.is_running()
-            || self.checkpoints.waits_for_branches
-            || !self.tasks.flattening.is_empty()
-            || self.tasks.resizing.shrinking.is_some();
-        if !needs_all && self.map.index().loaded_branches() > kept.max(self.paging.unload_above) {
-            self.map.unload_branches(kept);
-            self.paging.unload_above = self.map.index().loaded_branches() + kept / 8;
+    pub(super) fn unload_branches(&mut self, map: &mut Map) {
+        let kept = (self.limit / 4 / BRANCH_BYTES).max(MIN_BRANCHES);
+        if map.index().loaded_branches() > kept.max(self.unload_above) {
+            map.unload_branches(kept);
+            self.unload_above = map.index().loaded_branches() + kept / 8;
         }
     }
 
-    pub(super) fn object_loaded(&mut self, name: ObjectName, bytes: Result<Bytes, LoadError>) {
-        let inode = self.checkpoints.head.inode_ref();
-        let loaded = match bytes {
-            Ok(bytes) => self.map.finish_load(name, &bytes).ok_or(LoadError::Format { inode }),
-            Err(error) => self.map.give_up_load(name).ok_or(error.clone()).map(|pages| {
-                let volume = self.cluster.identity.volume;
-                tracing::error!(%volume, ?pages, %error, "a part of the map is lost");
-                self.paging.lost.push((pages, error));
-            }),
-        };
-        match loaded {
-            Ok(()) => {
-                self.adopting.is_due = true;
-                for request in std::mem::take(&mut self.paging.parked) {
-                    self.look_up(request);
-                }
-            }
-            Err(error) => self.fail(error.into()),
+    /// Evicts patches and leaves above the memory limit, except those of the `running` checkpoint, which may not be
+    /// written yet. Returns whether a checkpoint is needed to evict more.
+    #[must_use]
+    pub(super) fn evict(&mut self, map: &mut Map, running: Option<INodeRef>) -> bool {
+        if map.patch_memory() > self.evict_patches_above {
+            let limit = (self.limit / 2).max(MIN_PATCH_BYTES);
+            map.evict_patches(limit, running);
+            self.evict_patches_above = map.patch_memory().max(limit) + limit / 8;
         }
+        if map.leaf_memory() <= self.evict_above {
+            return false;
+        }
+        let fits = map.evict(self.limit, running);
+        // A search of all leaves is expensive, so it is repeated only after more were loaded.
+        self.evict_above = if fits { self.limit } else { map.leaf_memory() + self.limit / 8 };
+        // Half of the memory is for changes that are made while the checkpoint is stored.
+        (!fits && running.is_none()) || map.dirty_bytes() > self.limit as u64 / 2
     }
 }

@@ -10,14 +10,13 @@
 //!
 //! Both ways end in one queue. Its blocks are deleted when all reads that may use them have ended.
 //!
-//! Pure: [`sweep`](super::sweep) does the I/O.
+//! Pure: `pump.rs` starts the deletions and sweeps that it chooses.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use torus_blockstore::{BlockKind, BlockRef, INodeIndex, INodeRef, PeerId, VolumeId};
 use torus_metadata_core::{Compaction, Head, SnapshotId, Volume as Metadata};
 
-use super::Reply;
 use super::reads::{Mark, Reads};
 use crate::Error;
 use crate::block_bits::BlockBits;
@@ -26,6 +25,7 @@ use crate::forwarding::unmarked;
 use crate::moment::{KeptLog, Moment};
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
+use crate::request::Reply;
 use crate::sweep::{DELETED_AT_ONCE, Kept, Scope, Sweep, Swept, open_from};
 
 /// Delay before a sweep is repeated that failed or missed peers, in ticks (fifteen seconds).

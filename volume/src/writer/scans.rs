@@ -5,9 +5,15 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::copies::{Frames, Original};
-use super::{Event, Writer};
+use super::context::Context;
+use super::copies::append_copies;
+use super::event::{Event, EventKind};
+use super::lookup::Lookup;
+use super::paging::Paging;
+use super::reclaim::Reclaimer;
+use crate::compression::{Frames, Original};
 use crate::extent::StoredRun;
+use crate::overlay::Overlay;
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::{Piece, read_runs};
 use crate::record::PAGE;
@@ -26,33 +32,45 @@ pub(super) struct Scans {
     /// The pages that were last read in sequence, and the end of what was read ahead of them.
     sequence: std::ops::Range<u64>,
     ahead: u64,
-    pub(super) is_reading_ahead: bool,
+    /// The chunks that were read in sequence, and may be worth putting in order.
     scanned: BTreeSet<u64>,
-    is_reading_chunk: bool,
 }
 
-impl Writer {
-    pub(super) fn note_read(&mut self, page: u64, count: u32) {
-        let (scans, end) = (&mut self.scans, page + u64::from(count));
-        if page != scans.sequence.end {
-            (scans.sequence.start, scans.ahead) = (page, 0);
+impl Scans {
+    /// Takes note of a read. Returns whether it is a part of a scan.
+    pub(super) fn note_read(&mut self, page: u64, count: u32) -> bool {
+        let end = page + u64::from(count);
+        if page != self.sequence.end {
+            self.sequence.start = page;
+            self.ahead = 0;
         }
-        scans.sequence.end = end;
-        if end - scans.sequence.start < SCAN_PAGES {
-            return;
+        self.sequence.end = end;
+        let is_scan = end - self.sequence.start >= SCAN_PAGES;
+        if is_scan && self.scanned.len() < SCANNED_MAX {
+            self.scanned.extend(page / u64::from(CHUNK)..end.div_ceil(CHUNK.into()));
         }
-        if scans.scanned.len() < SCANNED_MAX && self.stopped.is_none() {
-            scans.scanned.extend(page / u64::from(CHUNK)..end.div_ceil(CHUNK.into()));
-        }
-        let from = scans.ahead.max(end);
+        is_scan
+    }
+
+    /// Reads the chunk after a scan into the cache, if its last request had only a few pages (`count`).
+    pub(super) fn read_ahead(
+        &mut self,
+        cx: &mut Context,
+        writes: &Overlay,
+        reclaimer: &Reclaimer,
+        count: u32,
+    ) {
+        let from = self.ahead.max(self.sequence.end);
         let is_due = count < SMALL
-            && !scans.is_reading_ahead
-            && from < end + u64::from(CHUNK)
-            && self.cluster.cache.has_memory();
-        if is_due && self.map.ready(from, CHUNK) {
-            (self.scans.is_reading_ahead, self.scans.ahead) = (true, from + u64::from(CHUNK));
-            let runs: Vec<_> = self.pieces(from, CHUNK).iter().filter_map(Piece::stored).collect();
-            let (cluster, reader) = (self.cluster.clone(), self.reclaimer.reader());
+            && !cx.operations.is_running(EventKind::ReadAhead)
+            && from < self.sequence.end + u64::from(CHUNK)
+            && cx.cluster.cache.has_memory();
+        if is_due && cx.map.ready(from, CHUNK) {
+            self.ahead = from + u64::from(CHUNK);
+            let pieces = Lookup::new(cx, writes).pieces(from, CHUNK);
+            let runs: Vec<_> = pieces.iter().filter_map(Piece::stored).collect();
+            let cluster = cx.cluster.clone();
+            let reader = reclaimer.reader();
             let read = async move {
                 // The client gets an error when it reads that itself.
                 for (run, content) in read_runs(&cluster, &runs).await.unwrap_or_default() {
@@ -62,41 +80,43 @@ impl Writer {
                 }
                 drop(reader);
             };
-            self.start(read, |()| Event::ReadAhead);
+            cx.operations.start_exclusive(EventKind::ReadAhead, read, |()| Event::ReadAhead);
         }
     }
 
-    pub(super) fn is_ordering(&self) -> bool {
-        !self.scans.scanned.is_empty() && self.collector.is_quiet_for(self.options.aging.quiet_time)
+    pub(super) fn is_ordering(&self, cx: &Context) -> bool {
+        !self.scanned.is_empty() && cx.is_quiet_for(cx.options.aging.quiet_time)
     }
 
-    /// Reads the next chunk that is scattered.
-    pub(super) fn continue_ordering(&mut self) {
-        if self.scans.is_reading_chunk || !self.is_ordering() || !self.can_copy() {
-            return;
-        }
-        let space = self.space();
-        let Some(&chunk) = self.scans.scanned.first() else { return };
+    /// Whether it is time to [read a chunk](Self::read_chunk).
+    pub(super) fn wants_chunk(&self, cx: &Context) -> bool {
+        !cx.operations.is_running(EventKind::ChunkRead) && self.is_ordering(cx)
+    }
+
+    pub(super) fn give_up_ordering(&mut self) {
+        self.scanned.clear();
+    }
+
+    /// Reads the next chunk if it is scattered.
+    pub(super) fn read_chunk(&mut self, cx: &mut Context, paging: &Paging, reclaimer: &Reclaimer) {
+        let Some(&chunk) = self.scanned.first() else { return };
         let page = chunk * u64::from(CHUNK);
-        let is_useless = space.free <= space.wanted || self.history.keeps_log();
-        if is_useless || self.paging.error(page, CHUNK).is_some() {
-            return self.scans.scanned.clear();
+        if paging.error(page, CHUNK).is_some() {
+            return self.give_up_ordering();
         }
-        if !self.map.ready(page, CHUNK) {
+        if !cx.map.ready(page, CHUNK) {
             return;
         }
-        let mut runs = self.movable_runs(page);
+        let mut runs = movable_runs(cx, reclaimer, page);
         let pages: u32 = runs.iter().map(|run| run.count).sum();
         let blocks: BTreeSet<_> = runs.iter().map(|run| run.block).collect();
-        if blocks.len()
-            <= self.options.aging.scatter
-                * (2 + pages * PAGE / self.cluster.identity.block_size) as usize
+        if blocks.len() <= cx.options.aging.scatter * (2 + pages * PAGE / cx.block_size()) as usize
         {
             runs.clear();
         }
-        let (cluster, reader) = (self.cluster.clone(), self.reclaimer.reader());
-        let status = self.status.clone();
-        self.scans.is_reading_chunk = true;
+        let cluster = cx.cluster.clone();
+        let reader = reclaimer.reader();
+        let status = cx.status.clone();
         let read = async move {
             let _until_read = reader;
             tokio::task::yield_now().await;
@@ -107,48 +127,49 @@ impl Writer {
                 false => (Frames::default(), pages),
             }
         };
-        self.start(read, move |(frames, pages)| Event::ChunkRead(chunk, pages, frames));
+        let event = move |(frames, pages)| Event::ChunkRead(chunk, pages, frames);
+        cx.operations.start_exclusive(EventKind::ChunkRead, read, event);
     }
 
     /// Writes the pages of a chunk again that are still where they were read.
-    pub(super) fn chunk_read(&mut self, chunk: u64, mut pages: Vec<Original>, frames: Frames) {
-        self.scans.is_reading_chunk = false;
+    pub(super) fn reorder(
+        &mut self,
+        cx: &mut Context,
+        reclaimer: &Reclaimer,
+        chunk: u64,
+        mut pages: Vec<Original>,
+        frames: Frames,
+    ) {
         let page = chunk * u64::from(CHUNK);
-        if !pages.is_empty()
-            && self.stopped.is_none()
-            && self.can_copy()
-            && self.map.ready(page, CHUNK)
-        {
-            let now: Vec<_> =
-                self.movable_runs(page).into_iter().flat_map(StoredRun::pages).collect();
+        if !pages.is_empty() {
+            if !cx.map.ready(page, CHUNK) {
+                return;
+            }
+            let runs = movable_runs(cx, reclaimer, page);
+            let now: Vec<_> = runs.into_iter().flat_map(StoredRun::pages).collect();
             let is_there = |page: &StoredRun| {
                 now.binary_search_by_key(&page.page, |it| it.page).is_ok_and(|at| now[at] == *page)
                     || is_planted(InjectedBug::Reordered)
             };
             pages.retain(|(page, _)| is_there(page));
-            self.append_copies(&pages, frames);
-        } else if !pages.is_empty() {
-            return;
+            append_copies(cx, &pages, frames);
         }
-        self.scans.scanned.remove(&chunk);
+        self.scanned.remove(&chunk);
     }
+}
 
-    fn can_copy(&self) -> bool {
-        self.can_tidy() && self.log.next_block().is_some()
-    }
-
-    /// The runs of a chunk in sealed blocks that no snapshot needs.
-    fn movable_runs(&self, page: u64) -> Vec<StoredRun> {
-        let (pinned, mut runs) = (self.reclaimer.pinned(), Vec::new());
-        self.map.lookup(page, CHUNK, |run| runs.extend(self.map.resolve(run)));
-        let is_own = |run: &StoredRun| run.block.volume == self.cluster.identity.volume;
-        runs.retain(|run| {
-            is_own(run)
-                && !pinned.is_some_and(|it| it.follows(run.block))
-                && !self.log.is_open_block(run.block)
-        });
-        runs
-    }
+/// The runs of a chunk in sealed blocks that no snapshot needs.
+fn movable_runs(cx: &Context, reclaimer: &Reclaimer, page: u64) -> Vec<StoredRun> {
+    let pinned = reclaimer.pinned();
+    let mut runs = Vec::new();
+    cx.map.lookup(page, CHUNK, |run| runs.extend(cx.map.resolve(run)));
+    let is_own = |run: &StoredRun| run.block.volume == cx.volume();
+    runs.retain(|run| {
+        is_own(run)
+            && !pinned.is_some_and(|it| it.follows(run.block))
+            && !cx.log.is_open_block(run.block)
+    });
+    runs
 }
 
 fn single_pages((run, mut content): (StoredRun, Bytes)) -> impl Iterator<Item = Original> {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use torus_blockstore::Space;
 
+use crate::cluster::Cluster;
+
 /// How long the free space reported by the pool is cached.
 const MAX_AGE: Duration = Duration::from_millis(20);
 /// How long writes wait on full peers that free no space before they are refused.
@@ -15,8 +17,8 @@ const CREDIT_MAX: i64 = 4 << 20;
 
 /// What the writer knows of the free space on the peers.
 pub(super) struct FreeSpace {
-    /// As reported last.
-    pub(super) newest: Space,
+    /// The last report.
+    newest: Space,
     reported_at: Option<Instant>,
     /// When the first write found the peers full.
     full_since: Option<Instant>,
@@ -24,7 +26,7 @@ pub(super) struct FreeSpace {
     best: u64,
     gained_at: Option<Instant>,
     /// Whether the peers are so full that they make the volume's data cold as soon as a checkpoint has it.
-    pub(super) cools_early: bool,
+    cools_early: bool,
     /// Bytes that clients may write meanwhile, and when garbage collection last added to them.
     credit: i64,
     earned_at: Option<Instant>,
@@ -45,13 +47,32 @@ impl FreeSpace {
         }
     }
 
-    /// Whether a new report is needed.
-    pub(super) fn is_outdated(&self, now: Instant) -> bool {
-        self.reported_at.is_none_or(|at| now - at >= MAX_AGE)
+    pub(super) fn newest(&self) -> Space {
+        self.newest
     }
 
-    /// Takes a report. Returns whether the peers have become full, or have space again.
-    pub(super) fn report(&mut self, space: Space, now: Instant) -> bool {
+    pub(super) fn cools_early(&self) -> bool {
+        self.cools_early
+    }
+
+    /// Asks the pool again if the last report is old. Returns whether the peers have become full, or have space again.
+    #[must_use]
+    pub(super) fn refresh(&mut self, cluster: &Cluster) -> bool {
+        let now = Instant::now();
+        if self.reported_at.is_some_and(|at| now - at < MAX_AGE) {
+            return false;
+        }
+        let volume = cluster.identity.volume;
+        let space = cluster.pool.space(volume);
+        self.cools_early = space.free <= space.wanted && cluster.can_cool_early();
+        let has_changed = self.report(space, now);
+        if has_changed {
+            tracing::debug!(%volume, free = space.free, "free space on the peers changed");
+        }
+        has_changed
+    }
+
+    fn report(&mut self, space: Space, now: Instant) -> bool {
         let has_changed = (space.free == 0) != (self.newest.free == 0);
         if self.newest.free > 0 || space.free > 0 || space.for_log > self.best {
             (self.best, self.gained_at, self.full_since) = (space.for_log, Some(now), None);
@@ -60,7 +81,7 @@ impl FreeSpace {
         has_changed
     }
 
-    /// This writer is copying a block. What comes back of the space that it has taken counts as a gain.
+    /// Garbage collection is copying a block. From now on, space that is freed counts as a gain even if the copy took it.
     pub(super) fn invest(&mut self) {
         self.best = self.newest.for_log;
     }
@@ -75,7 +96,7 @@ impl FreeSpace {
         }
     }
 
-    /// Garbage collection has freed so many bytes. Clients get most of them, and the rest wins back its room.
+    /// Garbage collection has freed so many bytes. Clients may write seven eighths of that; the rest restores the free space.
     pub(super) fn earn(&mut self, bytes: u64, now: Instant) {
         self.credit = self.credit.saturating_add_unsigned(bytes - bytes / 8).min(CREDIT_MAX);
         self.earned_at = Some(now);

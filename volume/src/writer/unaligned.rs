@@ -3,12 +3,10 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::event::Unaligned;
-use super::{Event, Writer};
+use super::lookup::Lookup;
 use crate::Error;
-use crate::read::{self, Content, Piece};
+use crate::read::{self, Content, ReadGuard};
 use crate::record::PAGE;
-use crate::request::Reply;
 
 /// The pages that a write of `length` bytes covers partially: at most two.
 pub(super) fn partial_pages(offset: u64, length: usize) -> Vec<u64> {
@@ -38,39 +36,24 @@ fn merge(offset: u64, data: &[u8], partial: &[(u64, Vec<u8>)]) -> (u64, Bytes) {
     (first, whole.freeze())
 }
 
-impl Writer {
-    /// Completes the `partial` pages of a write and accepts it. The map must be ready for them.
-    pub(super) fn write_unaligned(
-        &mut self,
-        offset: u64,
-        data: Bytes,
-        partial: &[u64],
-        fua: bool,
-        reply: Reply<()>,
-    ) {
-        self.admission.is_reading_pages = true;
-        let pieces = |page: &u64| (*page, self.pieces(*page, 1));
-        let partial: Vec<(u64, Vec<Piece>)> = partial.iter().map(pieces).collect();
-        let (cluster, reader) = (self.cluster.clone(), self.reclaimer.reader());
-        let merged = async move {
-            let _until_read = reader;
-            let mut pages = Vec::new();
-            for (page, pieces) in partial {
-                let content = read::fetch(&cluster, pieces).await?;
-                let bytes: Vec<Bytes> = content.into_iter().map(Content::into_bytes).collect();
-                pages.push((page, bytes.concat()));
-            }
-            Ok(merge(offset, &data, &pages))
-        };
-        self.start(merged, move |merged| Event::PagesMerged(merged, Unaligned { fua, reply }));
-    }
-
-    pub(super) fn pages_merged(&mut self, merged: Result<(u64, Bytes), Error>, write: Unaligned) {
-        self.admission.is_reading_pages = false;
-        match merged {
-            Ok(_) if self.stopped.is_some() => {}
-            Ok((page, data)) => self.accept_pages(page, data.into(), write.fua, write.reply),
-            Err(error) => _ = write.reply.send(Err(error)),
+/// Reads the rest of the partial pages of a write. Returns its first page, and the content of all its pages.
+pub(super) fn read_and_merge(
+    lookup: &Lookup<'_>,
+    guard: ReadGuard,
+    offset: u64,
+    data: Bytes,
+) -> impl Future<Output = Result<(u64, Bytes), Error>> + use<> {
+    let partial = partial_pages(offset, data.len()).into_iter();
+    let partial: Vec<_> = partial.map(|page| (page, lookup.pieces(page, 1))).collect();
+    let cluster = lookup.cluster().clone();
+    async move {
+        let _until_read = guard;
+        let mut pages = Vec::new();
+        for (page, pieces) in partial {
+            let content = read::fetch(&cluster, pieces).await?;
+            let bytes: Vec<Bytes> = content.into_iter().map(Content::into_bytes).collect();
+            pages.push((page, bytes.concat()));
         }
+        Ok(merge(offset, &data, &pages))
     }
 }

@@ -37,7 +37,7 @@ fn check(script: &str, expected: Expect) {
             b"request" => checkpoints.next.replies.push(oneshot::channel().0),
             b"close" => now.must_close = true,
             b"begin" => {
-                checkpoints.begin(checkpoints.head.clone(), 0, now.written);
+                checkpoints.begun(checkpoints.head.clone(), 0, now.written);
                 (now.dead, now.changed) = (0, 0);
             }
             b"end" => checkpoints.running = None,

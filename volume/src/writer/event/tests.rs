@@ -4,7 +4,6 @@ use std::future::pending;
 use std::time::Duration;
 
 use expect_test::{Expect, expect};
-use futures::StreamExt;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use torus_blockstore::Epoch;
@@ -17,7 +16,7 @@ use crate::open::{lock, start_generation};
 use crate::session::open_session;
 use crate::status::Status;
 use crate::volume::tests::World;
-use crate::writer::Start;
+use crate::writer::{Phase, Start};
 
 async fn writer(services: Services, metadata: Volume) -> Writer {
     let options = World::options();
@@ -38,7 +37,7 @@ async fn writer(services: Services, metadata: Volume) -> Writer {
         window,
         inodes,
         status: Status::new(metadata.size, Error::Closed),
-        stopped: None,
+        phase: Phase::Open,
         metadata,
         groups: services.groups,
     };
@@ -84,7 +83,8 @@ fn check(script: &str, expected: Expect) {
                 name => take(name),
             });
             writer.pump();
-            while let Ok(event) = timeout(Duration::from_secs(1), writer.events.next()).await {
+            while let Ok(event) = timeout(Duration::from_secs(1), writer.cx.operations.next()).await
+            {
                 ready.extend(event);
             }
             output += &format!("{step}:");

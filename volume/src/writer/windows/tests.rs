@@ -25,7 +25,7 @@ fn check(script: &str, expected: Expect) {
                 let after = Some((BlockIndex(3), 512));
                 let plan = WindowPlan { first: BlockIndex(0), after, avoid: lost };
                 let next = match word {
-                    "l" => windows.leave(Move { blocks: Vec::new(), head: None, plan }),
+                    "l" => windows.queue(Move { blocks: Vec::new(), head: None, plan }),
                     _ => windows.committed(&window(number)),
                 };
                 next.map(|Move { plan, .. }| {
