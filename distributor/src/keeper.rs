@@ -3,13 +3,14 @@
 //! It uses no threads, sockets or clocks. [`PeerServer`](crate::PeerServer) chooses the thread for
 //! each request.
 //!
-//! Invariants:
-//! - A write of an old epoch is either in the store before a fence is acknowledged, or rejected.
-//! - Only a volume's writer can replace a valid sealed copy. Without the writer, copies are deleted
+//! These rules hold by construction. Each has one function that enforces it, so an assertion would only repeat that:
+//! - A write of an old epoch is either in the store before a fence is acknowledged, or rejected: it holds an admission
+//!   while it runs ([`Keeper::admit`]).
+//! - Only a volume's writer can replace a valid sealed copy ([`Keeper::put`]). Without the writer, copies are deleted
 //!   only by [`Keeper::drop_misplaced`], [`Request::Release`] and [`Keeper::drop_deleted`].
-//! - The reply to a state query for ring version `v` stays valid until this peer changes to another
-//!   version. Misplaced copies are dropped only under the version for which they were confirmed. So
-//!   two peers with different rings never both drop a block because the other has it.
+//! - The reply to a state query for ring version `v` stays valid until this peer changes to another version: a drop holds
+//!   the lock of the version that has confirmed it. So two peers with different rings never both drop a block because the
+//!   other has it.
 //! - While the store is [unchecked](Keeper::hold_until_checked), no writer changes it and no recovery learns of it.
 //!
 //! Requests with epoch 0 are repairs by other daemons. They can add missing copies and settle
@@ -365,6 +366,7 @@ impl Keeper {
         self.standing.require_checked()?;
         let is_new = self.is_unseen_epoch(volume, epoch);
         let newest = self.fences.raise(volume, epoch).map_err(|error| self.refuse(error))?;
+        assert!(newest >= epoch, "the fence of volume {volume} stays at {newest}, below {epoch}");
         if is_new {
             self.standing.note_promise();
         }

@@ -292,6 +292,9 @@ impl BlockPool for Distributor {
         blocks: Vec<BlockRef>,
         epoch: Epoch,
     ) -> PoolFuture<(), ReplicationError> {
+        if peers.is_empty() {
+            return std::future::ready(Ok(())).boxed();
+        }
         let batches: Arc<[Request]> = blocks
             .chunks(LIST_MAX)
             .map(|blocks| Request::Delete { epoch, blocks: blocks.to_vec() })

@@ -21,8 +21,8 @@
 //!
 //! Each piece of a coded block has the order of its own name, and [`Candidates`] keeps the pieces apart.
 //!
-//! Invariants: the order contains every member that is there once (except for single rings). It depends only on
-//! the ring and the reference. The golden placements in the tests never change.
+//! The order contains every member that is there once (except for single rings). It depends only on the ring and the
+//! reference, which no assertion can show: the golden placements in the tests do, and they never change.
 
 pub(crate) mod balance;
 mod ketama;
@@ -135,7 +135,14 @@ impl Placer {
         let copies = self.copies(Some(layout.copies));
         let is_wanted =
             |member: &RingMember| member.suits(layout) && !excluded.contains(&member.peer);
-        self.order(block, is_wanted, layout).take(copies).collect()
+        let places: Vec<_> = self.order(block, is_wanted, layout).take(copies).collect();
+        let is_repeated = |at: usize| places[..at].contains(&places[at]);
+        assert!(!(1..places.len()).any(is_repeated), "{block} has two copies on one of {places:?}");
+        if torus_base::is_checking!() && self.ring.kind != RingKind::Single {
+            let usable = self.ring.members.iter().filter(|it| !it.is_away && is_wanted(it));
+            assert_eq!(places.len(), usable.count().min(copies), "the order lacks a member");
+        }
+        places
     }
 
     /// The peers that should have a sealed block. A member may be marked away for the sake of other

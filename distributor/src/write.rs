@@ -2,8 +2,8 @@
 //!
 //! Pure: no clock and no sockets. The pool sends the requests and converts the replies to events.
 //!
-//! Invariants: the outcome is reported once. It is a success only if every peer has succeeded. A
-//! newer epoch takes precedence over failed peers, because a fenced writer must stop.
+//! The outcome is reported once. It is a success only if every peer has succeeded. A newer epoch takes precedence over
+//! failed peers, because a fenced writer must stop.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +27,7 @@ pub(crate) enum Event {
 pub(crate) struct ReplicatedWrite {
     waiting: BTreeSet<PeerId>,
     failed: BTreeSet<PeerId>,
+    peers: usize,
     succeeded: usize,
     is_over: bool,
 }
@@ -34,8 +35,15 @@ pub(crate) struct ReplicatedWrite {
 impl ReplicatedWrite {
     /// Starts an operation on `peers`.
     pub(crate) fn new(peers: impl IntoIterator<Item = PeerId>) -> Self {
-        let waiting = peers.into_iter().collect();
-        Self { waiting, failed: BTreeSet::new(), succeeded: 0, is_over: false }
+        let waiting: BTreeSet<_> = peers.into_iter().collect();
+        assert!(!waiting.is_empty(), "an operation on no peer would succeed at once");
+        Self {
+            peers: waiting.len(),
+            waiting,
+            failed: BTreeSet::new(),
+            succeeded: 0,
+            is_over: false,
+        }
     }
 
     /// Whether a peer has failed.
@@ -79,6 +87,7 @@ impl ReplicatedWrite {
         }
         self.is_over = true;
         if self.failed.is_empty() {
+            assert_eq!(self.succeeded, self.peers, "an operation succeeds without a peer");
             return Some(Ok(()));
         }
         Some(Err(ReplicationError::Lost { failed: self.failed.iter().copied().collect() }))

@@ -3,9 +3,10 @@
 //! Pure: it has no access to the clock, the socket and the exports. [`negotiate`](crate::negotiate)
 //! does the I/O.
 //!
-//! Invariants: only `GO` and `EXPORT_NAME` open an export. Unknown options get an error reply, and
+//! Only `GO` and `EXPORT_NAME` open an export. Unknown options get an error reply, and
 //! the handshake continues. A client can send any number of options, of [`MAX_BYTES`] in total. No
-//! more than [`MAX_OPTION`] bytes of an option are buffered.
+//! more than [`MAX_OPTION`] bytes of an option are buffered. These limits apply to input from strangers, so they are
+//! checks that close the connection, not assertions. The fuzz target `nbd` tries them.
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 //!
 //! Pure: no I/O and no locks. The store calls it under a short lock and writes the [`Changes`].
 //!
-//! Invariant: a slot is free, holds one block, or is being freed. In the last case its seal entry
+//! A slot is free, holds one block, or is being freed ([`Index::check`]). In the last case its seal entry
 //! must be cleared durably before the slot can be reused, so that the data of a new block is never
 //! found with the seal of an old one.
 
@@ -285,6 +285,9 @@ impl Index {
     /// whole content, `written` is the end of the written part of the slot.
     pub(super) fn appended(&mut self, block: BlockRef, length: u32, crc: u32, written: u32) {
         let entry = self.entry_mut(block);
+        let is_open =
+            matches!(entry.state, BlockState::Open { length: former } if former <= length);
+        assert!(is_open && entry.locked, "{block} takes data, but is {:?}", entry.state);
         entry.written = entry.written.max(written);
         entry.crc = crc;
         entry.state = BlockState::Open { length };
@@ -361,7 +364,25 @@ impl Index {
                 self.changes.synced.insert(slot, SealEntry::Open(block, Some(length)));
             }
         }
+        if torus_base::is_checking!() {
+            self.check();
+        }
         std::mem::take(&mut self.changes)
+    }
+
+    fn check(&self) {
+        let mut used = BTreeSet::new();
+        for Entry { slot, .. } in self.blocks.entries() {
+            assert!(used.insert(slot), "{slot:?} holds two blocks");
+            let is_free = self.free.contains(&slot.whole()) || slot.whole().0 >= self.unused_from;
+            assert!(!is_free, "{slot:?} holds a block, but is free");
+        }
+        let cleared = self.changes.seals.iter().filter(|(_, entry)| **entry == SealEntry::Clear);
+        for slot in cleared.map(|(slot, _)| slot).chain(&self.changes.replaced) {
+            let is_reused = used.contains(slot) || self.free.contains(slot);
+            assert!(!is_reused, "{slot:?} is reused before its seal entry is cleared");
+        }
+        assert_eq!(self.packed, used.iter().filter(|slot| slot.is_cell()).count() as u64);
     }
 
     /// Frees slots whose seal entries a sync has cleared.

@@ -3,7 +3,7 @@
 //! A message is the difference between the problems that last and those that the receiver knows. So one that fails or has to
 //! wait needs no queue, and a new leader goes on where the former one has stopped.
 //!
-//! Invariants: each problem has its own limits. The start of a problem is never held back. If it keeps recurring, its end is,
+//! Each problem has its own limits. The start of a problem is never held back. If it keeps recurring, its end is,
 //! so the last word about a problem that lasts is never "resolved".
 
 use std::cmp::Reverse;
@@ -108,6 +108,10 @@ impl Ledger {
         }
         for list in [&mut news.ended, &mut news.open] {
             list.sort_by_key(|entry| Reverse(entry.severity()));
+        }
+        for (key, _) in sightings.seen.iter().filter(|(_, seen)| seen.is_due) {
+            let is_told = then.open.contains_key(key) || news.changes() >= CHANGES_MAX;
+            assert!(is_told, "a problem that lasts is held back, or reported as resolved");
         }
         (news.changes() > 0).then_some((news, then))
     }

@@ -1,11 +1,8 @@
 //! Decides what a peer does with one of its sealed blocks. Pure.
 //!
-//! The *target peers* of a block are those that should store it according to the ring. Invariants:
-//! - A copy is dropped only if this peer is not a target, and all targets have a sealed copy with
-//!   the same content.
-//! - A missing reply is never interpreted as a missing copy.
-//! - If targets have the block, only the first of them pushes it to the others. If no target has
-//!   it, one of the peers that are known to have it does.
+//! The *target peers* of a block are those that should store it according to the ring. A missing reply is never
+//! interpreted as a missing copy. If targets have the block, only the first of them pushes it to the others. If no target
+//! has it, one of the peers that are known to have it does. [`BlockPlan::check`] has the invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,7 +105,36 @@ pub(crate) fn plan_block(
         plan.local =
             if is_complete && !targets.is_empty() { LocalCopy::Drop } else { LocalCopy::Wait };
     }
+    plan.check(this_peer, seal, targets, copies);
     plan
+}
+
+impl BlockPlan {
+    fn check(
+        &self,
+        this_peer: PeerId,
+        seal: Seal,
+        targets: &[PeerId],
+        copies: &BTreeMap<PeerId, RemoteCopy>,
+    ) {
+        for Step::Push(peer) | Step::Settle(peer) in &self.steps {
+            let lacks_copy =
+                matches!(copies.get(peer), Some(RemoteCopy::Missing | RemoteCopy::Unsealed { .. }));
+            assert!(lacks_copy, "{peer} gets a copy, but has not said that it lacks one");
+        }
+        if self.local == LocalCopy::Drop {
+            let will_have_copy = |peer: &PeerId| {
+                copies.get(peer) == Some(&RemoteCopy::Sealed(seal))
+                    || self.steps.iter().any(|(Step::Push(to) | Step::Settle(to))| to == peer)
+            };
+            assert!(
+                !targets.is_empty()
+                    && !targets.contains(&this_peer)
+                    && targets.iter().all(will_have_copy),
+                "a copy is dropped before {targets:?} have theirs: {self:?}, {copies:?}"
+            );
+        }
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use torus_blockstore::{BlockRef, BlockState, ErasureCode, Layout, PeerId, Seal};
+use torus_blockstore::{BlockKind, BlockRef, BlockState, ErasureCode, Layout, PeerId, Seal};
 use torus_metadata_core::Volume;
 
 use super::windows::is_being_written;
@@ -165,6 +165,16 @@ impl Finder {
         let is_short = is_short(&layout) || peers.last().is_some_and(|it| placer.is_away(*it));
         let is_kept = !peers.contains(&this_peer)
             && (is_short || is_cold_place() || volume.awaits_first_home());
+        if torus_base::is_checking!() && block.kind == BlockKind::Data {
+            // This peer may know an older mark than those that have dropped their copies for it.
+            let cold =
+                volume.classes.cold().map(|class| volume.layout_on(Some(class.clone()), ring));
+            let is_place = cold.is_some_and(|cold| places(&cold).contains(&this_peer));
+            assert!(
+                !is_place || is_kept || peers.contains(&this_peer),
+                "{block} leaves its cold place"
+            );
+        }
         Targets {
             peers,
             is_kept,

@@ -1,6 +1,6 @@
 //! The newest entries in memory: all that are not on disk yet, and as many others as fit.
 //!
-//! Pure. Invariants: the entries are consecutive; an entry that is not on disk is never evicted;
+//! Pure. The entries are consecutive; an entry that is not on disk is never evicted;
 //! every entry of the log below [`Tail::first`] is on disk. Each append has a sequence number,
 //! because an index alone is ambiguous: after a truncation it belongs to a new entry while the
 //! write of the old one may still be in progress.
@@ -42,6 +42,8 @@ impl Tail {
             if self.kept.is_empty() {
                 self.first = entry.log_id.index;
             }
+            let next = self.first + self.kept.len() as u64;
+            assert_eq!(entry.log_id.index, next, "the entries of the log are not consecutive");
             self.size += size;
             self.kept.push_back(Kept { entry, size, sequence: self.appended });
         }
@@ -50,6 +52,7 @@ impl Tail {
 
     /// Marks all appends up to `sequence` as on disk.
     pub(super) fn written(&mut self, sequence: u64) {
+        assert!(sequence <= self.appended, "append {sequence} is on disk before it was made");
         self.written = self.written.max(sequence);
         while self.size > self.size_max
             && self.kept.front().is_some_and(|kept| kept.sequence <= self.written)
@@ -82,7 +85,8 @@ impl Tail {
 
     /// The entries from `start`, which is not below [`first`](Self::first), and their sizes.
     pub(super) fn from(&self, start: u64) -> impl Iterator<Item = (&Entry, usize)> {
-        let skipped = usize::try_from(start.saturating_sub(self.first)).unwrap_or(usize::MAX);
+        assert!(start >= self.first, "entry {start} is only on disk");
+        let skipped = usize::try_from(start - self.first).unwrap_or(usize::MAX);
         self.kept.iter().skip(skipped).map(|kept| (&kept.entry, kept.size))
     }
 

@@ -116,10 +116,11 @@ fn mix(hash: u64) -> u64 {
     hash.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
 }
 
-/// Records the panics of this thread from now on. Only those outside the simulated code are printed.
+/// Turns all checks of invariants on, and records the panics of this thread from now on. Only those outside the simulated code are printed.
 fn watch_for_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
+        torus_base::enable_checks();
         let before = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             PANIC.with_borrow_mut(|panic| panic.get_or_insert(info.to_string()).len());

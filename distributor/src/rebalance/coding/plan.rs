@@ -3,10 +3,8 @@
 //! Coding, rebuilding, moving, changing the code and going back to copies are the same job: make the parts that the
 //! [`Goal`] lacks, then release all others. One holder of a part does it, the block's *steward*.
 //!
-//! Invariants:
-//! - Nothing is released before every place of the goal has its part. A block that is lost can only move what is left.
-//! - Parts are made only if they complete the goal, or if the block is degraded and they make it safer.
-//! - A copy that cannot be coded now is treated like any other, so it is still repaired.
+//! Parts are made only if they complete the goal, or if the block is degraded and they make it safer. A copy that cannot be
+//! coded now is treated like any other, so it is still repaired. [`Block::check`] has the invariants.
 
 use std::collections::BTreeMap;
 
@@ -96,6 +94,7 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Part
     // Holders of correctly placed parts do not look for surplus ones, so each of those is released by its own holder.
     let is_acting = if is_complete { release.contains(&own) } else { is_steward };
     if is_acting && !(make.is_empty() && release.is_empty()) {
+        block.check(&make, &release);
         let Block { sources, needed, .. } = block;
         return PartPlan::Work(
             copies,
@@ -142,6 +141,20 @@ impl<'a> Block<'a> {
         }
         let lacking = needed.iter().copied().filter(|part| !sources.contains(part)).collect();
         Self { seal, goal, parts, sites, sources, needed, lacking }
+    }
+
+    /// Checks a job that makes and releases these parts.
+    fn check(&self, make: &[Part], release: &[Part]) {
+        let will_exist = |part: &Part| self.sources.contains(part) || make.contains(part);
+        let is_complete = self.goal.is_whole && self.needed.iter().all(will_exist);
+        assert!(is_complete || release.is_empty(), "{release:?} go before {:?} exist", self.needed);
+        assert!(is_complete || self.is_safer_with(make), "{make:?} are of no use");
+        for part in release {
+            assert!(!self.needed.contains(part), "{part:?} is released from its place");
+            // A block that is lost can only move what is left.
+            let is_replaced = are_enough(&self.needed) || has(&self.needed, part.name);
+            assert!(is_replaced, "nothing replaces {part:?}");
+        }
     }
 
     fn pieces(&self) -> Vec<Part> {

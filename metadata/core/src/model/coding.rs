@@ -1,6 +1,6 @@
 //! Which members of a ring may have the pieces of a coded block, and what their loss costs. Pure.
 //!
-//! Invariants: each piece has a peer of its own. No host has more pieces than may be lost; otherwise a piece has no place.
+//! Each piece has a peer of its own. No host has more pieces than may be lost; otherwise a piece has no place.
 //! The same holds for the largest zones if they allow it. Apart from that, the pieces are on as many hosts as possible.
 //! A member that is marked as away changes only the place of its own piece.
 
@@ -89,7 +89,21 @@ impl Candidates {
                 taken[piece.index()] = self.choose(&taken, order(piece), |member| !member.is_away);
             }
         }
+        self.check(&taken);
         taken.into_iter().map(|place| Some(place?.peer)).collect()
+    }
+
+    fn check(&self, places: &[Option<Candidate>]) {
+        for place in places.iter().flatten() {
+            let count = |domain: fn(&Candidate) -> usize| {
+                places.iter().flatten().filter(|other| domain(other) == domain(place)).count()
+            };
+            let own = places.iter().flatten().filter(|other| other.peer == place.peer).count();
+            assert!(own == 1 && !place.is_away, "{} has two pieces, or is away", place.peer);
+            assert!(count(|it| it.host) <= self.code.parity(), "a host has too many pieces");
+            let is_spread = count(|it| it.zone) <= self.code.parity();
+            assert!(is_spread || !self.survive_zone(), "a zone has too many pieces");
+        }
     }
 
     /// Whether every piece has a place.

@@ -7,7 +7,7 @@
 //! copy them there. When the peer returns, the mark is removed: its copies are still valid, and
 //! only blocks that were written in between move.
 //!
-//! Invariants: nothing is deleted because a peer is absent. A peer is marked only if the blocks of some layout can
+//! Nothing is deleted because a peer is absent. A peer is marked only if the blocks of some layout can
 //! have all their copies on the others, each in its own failure domain as before, and if more than
 //! half of the peers are there. Otherwise the cause is probably a network or a power supply, and
 //! copying everything would make it worse. Blocks never heal to another class.
@@ -173,6 +173,16 @@ fn heal_layouts(
         match obstacle(&returned, &presence, layouts, member) {
             None => member.is_away = true,
             Some(obstacle) => result = Err(obstacle),
+        }
+    }
+    if torus_base::is_checking!() {
+        let marked = next.members.iter().zip(&returned.members).filter(|(new, old)| new != old);
+        for (member, _) in marked {
+            assert!(presence(member.peer).absent_ms().is_some(), "{member:?} is there");
+            assert!(
+                2 * next.present().len() > returned.present().len(),
+                "half of the ring is marked"
+            );
         }
     }
     if next.members != ring.members {

@@ -1,8 +1,8 @@
 //! Which class of disks has the blocks of a volume, and which of them are cold. Pure.
 //!
-//! Invariants: the layout of a block follows from its name and the volume's record. Under one version of the ring, only
-//! the mark changes it. A peer may know an older mark than others, so one that has a block's
-//! [cold place](Volume::kept_layout) never drops its copy.
+//! The layout of a block follows from its name and the volume's record. Under one version of the ring, only the mark
+//! changes it: the state checks that after each command. A peer may know an older mark than others, so one that has a
+//! block's [cold place](Volume::kept_layout) never drops its copy: the rebalancer checks that.
 
 use std::collections::BTreeSet;
 

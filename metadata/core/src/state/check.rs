@@ -27,11 +27,25 @@ impl State {
             let former = before.volumes.get(&volume.id).or(before.trash.get(&volume.id));
             match former {
                 Some(former) if former == volume => {}
-                Some(former) => volume.check_counters(former),
+                Some(former) => {
+                    volume.check_counters(former);
+                    self.check_layout(before, former, volume);
+                }
                 None => assert!(volume.id.get() > before.last_volume_id, "a reused ID: {volume:?}"),
             }
         }
         self.check();
+    }
+
+    /// Peers drop a copy if others confirm theirs under the same ring, so all must agree on its places.
+    fn check_layout(&self, before: &Self, former: &Volume, volume: &Volume) {
+        let is_written = former.head.is_some() || !former.windows.is_empty();
+        let has_blocks = is_written && !former.awaits_first_home();
+        if let Some(ring) = self.rings.get(&self.ring).filter(|_| self.ring == before.ring)
+            && has_blocks
+        {
+            assert_eq!(former.layout(ring), volume.layout(ring), "a new layout needs a new ring");
+        }
     }
 
     /// Checks the state by itself.
@@ -53,6 +67,7 @@ impl State {
                 "either live or in the trash: {volume:?}"
             );
             volume.check_snapshots();
+            volume.check_cooling();
             self.check_windows(volume);
             self.check_parent(volume);
             self.check_sessions(volume);
@@ -131,6 +146,14 @@ impl Volume {
         let ids = || self.snapshots.iter().map(|snapshot| snapshot.id);
         assert!(ids().is_sorted_by(|a, b| a < b), "snapshots are out of order: {self:?}");
         assert!(ids().all(|id| id <= self.last_snapshot_id), "an unassigned snapshot ID: {self:?}");
+    }
+
+    /// Only sealed blocks can be cold, and only the head proves that they are.
+    fn check_cooling(&self) {
+        if let Some((mark, head)) = self.cooling.cold.zip(self.head.as_ref()) {
+            let position = (head.position.inode, head.position.block);
+            assert!(mark.log <= position, "the cold mark has passed the head: {self:?}");
+        }
     }
 
     fn check_counters(&self, former: &Self) {
