@@ -22,6 +22,7 @@ mod payload;
 mod pool;
 mod scrub;
 mod size;
+pub mod slow;
 mod small_file;
 mod spare;
 mod spec;

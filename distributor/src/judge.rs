@@ -3,6 +3,8 @@
 //! A peer is compared only with its *witnesses*: the healthy, recently used peers of its class on other hosts. If those
 //! are slow too, the cause is the load or this client, and no peer is avoided.
 //!
+//! Each peer has one record: its latencies, its probation, and the [doubts](Doubt) that its refusals have raised.
+//!
 //! A verdict is a preference. The [placement](crate::pool) still uses an avoided peer if it needs one. Reads get no
 //! verdict: they go where the expected wait is short, which costs no copy.
 
@@ -16,24 +18,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use torus_blockstore::PeerId;
+use torus_blockstore::slow::{self, SILENCE, SILENT_FACTOR, TOLERATED};
 
 use self::gauge::{Gauge, MEMORY};
 pub(crate) use self::gauge::{Ticket, Work};
 
-/// A peer is slow if its writes of one period take this many times as long as those of its witnesses.
-const SLOW_FACTOR: u32 = 5;
+/// The writes of each peer are compared with those of its witnesses once in this time.
 const PERIOD: Duration = Duration::from_secs(5);
-/// No peer is avoided for a shorter wait than this.
-pub(crate) const TOLERATED: Duration = Duration::from_millis(20);
-/// A peer is silent if for this long, its answers are `SILENT_FACTOR` times its witnesses' worst latency apart.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
-const SILENT_FACTOR: u32 = 4;
 /// The length of the first probation. It doubles with each relapse.
 const PROBATION_MIN: Duration = Duration::from_secs(5);
 /// The longest probation. A peer that has been healthy for this long starts again with the shortest.
 const PROBATION_MAX: Duration = Duration::from_secs(600);
 /// The number of consecutive good probes that is needed to end a probation.
 const GOOD_PROBES: u32 = 5;
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
@@ -41,6 +39,28 @@ pub(crate) enum Verdict {
     Suspect,
     /// The peer has failed a request.
     Out,
+}
+
+/// What a refusal of a peer has shown. It holds for a short time, and needs no probation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Doubt {
+    /// It had no space for a block, so it counts as completely full.
+    Full,
+    /// It had not checked its store yet, so it gets no new blocks.
+    Unchecked,
+    /// It runs an older version, so it is not asked for many blocks at once.
+    Outdated,
+}
+
+impl Doubt {
+    fn duration(self) -> Duration {
+        Duration::from_secs(match self {
+            // By then it has reported its usage.
+            Self::Full => 1,
+            Self::Unchecked => 2,
+            Self::Outdated => 60,
+        })
+    }
 }
 
 /// The result of a probe during a probation.
@@ -77,6 +97,10 @@ struct Record {
     probation: Option<Probation>,
     /// The end and the length of the last probation.
     released: Option<(Instant, Duration)>,
+    /// When each doubt ends.
+    doubts: BTreeMap<Doubt, Instant>,
+    /// The time of the last warning about the peer.
+    warned: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -138,7 +162,7 @@ impl Judge {
         let slow = self.peers.iter_mut().zip(usuals).filter_map(|((peer, record), usual)| {
             record.yardstick = record.yardstick.max(usual);
             let (mean, usual) = (record.writes.end_period()?, record.yardstick.take()?);
-            (mean > TOLERATED.max(SLOW_FACTOR * usual)).then_some(*peer)
+            (mean > TOLERATED.max(slow::FACTOR * usual)).then_some(*peer)
         });
         slow.collect()
     }
@@ -150,15 +174,14 @@ impl Judge {
         // Only a witness that is equally far away can show that slow answers are not due to this host's link.
         let equal = |peer, other| alike(peer, other).filter(|it| *it == Likeness::Same);
         let has_equal = self.witnesses(peer, &equal, now).next().is_some();
-        let gap =
-            record.writes.gap_within(PATIENCE, now).filter(|gap| has_equal || *gap >= PATIENCE);
+        let gap = record.writes.gap_within(SILENCE, now).filter(|gap| has_equal || *gap >= SILENCE);
         worst.is_some_and(|worst| gap >= Some(SILENT_FACTOR * worst))
     }
 
     /// Whether a timeout is not the fault of the peer, because most of its witnesses have stalled too.
     pub(crate) fn is_excused(&self, peer: PeerId, alike: Alike<'_>, now: Instant) -> bool {
         let witnesses = || self.witnesses(peer, alike, now);
-        2 * witnesses().filter(|it| it.worst(now) > PATIENCE).count() > witnesses().count()
+        2 * witnesses().filter(|it| it.worst(now) > SILENCE).count() > witnesses().count()
     }
 
     /// Avoids a peer. Returns whether its probation begins now, so that it must be [probed](Self::probed).
@@ -191,6 +214,24 @@ impl Judge {
             record.reads.forget_times();
         }
         is_over
+    }
+
+    pub(crate) fn doubt(&mut self, peer: PeerId, doubt: Doubt, now: Instant) {
+        self.peers.entry(peer).or_default().doubts.insert(doubt, now + doubt.duration());
+    }
+
+    pub(crate) fn is_doubted(&self, peer: PeerId, doubt: Doubt, now: Instant) -> bool {
+        let end = self.peers.get(&peer).and_then(|record| record.doubts.get(&doubt));
+        end.is_some_and(|end| now < *end)
+    }
+
+    /// Limits the rate of warnings about a peer, because many requests can fail at once.
+    pub(crate) fn may_warn(&mut self, peer: PeerId, now: Instant) -> bool {
+        let warned = &mut self.peers.entry(peer).or_default().warned;
+        warned.take_if(|last| *last + WARNING_INTERVAL <= now);
+        let is_due = warned.is_none();
+        warned.get_or_insert(now);
+        is_due
     }
 
     pub(crate) fn forget(&mut self, peer: PeerId) {

@@ -12,7 +12,6 @@ mod replicate;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use torus_blockstore::{
     Append, BlockPool, BlockRef, BlockState, ByteRange, Complaint, Epoch, PeerId, Placement,
     PoolError, PoolFuture, Protection, ReplicationError, Seal, Space, VolumeId,
@@ -50,14 +49,6 @@ struct Shared {
     peers: Arc<dyn Peers>,
     view: View,
     rings: Rings,
-    /// Peers that have not checked their stores, and get no new blocks until the given time.
-    unchecked: Mutex<BTreeMap<PeerId, Instant>>,
-    /// Peers that count as completely full until the given time.
-    full: Mutex<BTreeMap<PeerId, Instant>>,
-    /// Peers of an older version, which are not asked for many blocks at once until the given time.
-    outdated: Mutex<BTreeMap<PeerId, Instant>>,
-    /// The time of the last warning about each peer.
-    warnings: Mutex<BTreeMap<PeerId, Instant>>,
     judge: Mutex<Judge>,
     hedges: Budget,
     sources: Mutex<read_many::Sources>,
@@ -71,10 +62,6 @@ impl Distributor {
             peers,
             rings: Rings::new(view.clone()),
             view,
-            unchecked: Mutex::default(),
-            outdated: Mutex::default(),
-            full: Mutex::default(),
-            warnings: Mutex::default(),
             judge: Mutex::default(),
             hedges: Budget::default(),
             sources: Mutex::default(),

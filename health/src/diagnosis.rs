@@ -7,15 +7,11 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use torus_blockstore::{Complaint, PeerId, VolumeId};
+use torus_blockstore::{Complaint, PeerId, VolumeId, slow};
 use torus_metadata_core::{Passage, Path, Peer, Symptoms};
 
-/// A disk is slow if it takes this many times as long as others of its class, and at least this long.
-const SLOW_FACTOR: u64 = 5;
-const SLOW_SYNC_MICROS: u64 = 20_000;
-/// Reads of an idle disk may be served from its cache, so this threshold exceeds the time of a short queue of seeks.
-const SLOW_READ_MICROS: u64 = 100_000;
 /// Shorter faults are ignored, because a restart can cause them.
 const LASTING_MS: u64 = 10_000;
 /// How long a complaint must last to be reported. By then, a slow disk shows in its own latencies.
@@ -74,10 +70,14 @@ pub fn diagnose(patients: &[Patient<'_>], symptoms: &Symptoms) -> Diagnosis {
         slow_disks(
             patients,
             |it| (it.sync_micros, it.sync_micros.max(it.recent_sync_micros)),
-            SLOW_SYNC_MICROS,
+            micros(slow::TOLERATED),
         ),
-        slow_disks(patients, |it| (it.read_micros, it.read_micros), SLOW_READ_MICROS),
-        slow_disks(patients, |it| (it.recent_sync_micros, it.recent_sync_micros), SLOW_SYNC_MICROS),
+        slow_disks(patients, |it| (it.read_micros, it.read_micros), micros(slow::TOLERATED_READ)),
+        slow_disks(
+            patients,
+            |it| (it.recent_sync_micros, it.recent_sync_micros),
+            micros(slow::TOLERATED),
+        ),
     ];
     let ailment = |peer: &Peer| {
         let is_explained = || paths.iter().flat_map(BadPaths::suspects).any(|it| it == peer.host());
@@ -110,7 +110,9 @@ fn slow_disks(
     let slow = classes.into_values().flat_map(|mut disks| {
         disks.sort_unstable_by_key(|((_, most), _)| *most);
         let ((_, usual_micros), _) = disks[(disks.len() - 1) / 2];
-        disks.retain(|((micros, _), _)| *micros >= least_micros.max(SLOW_FACTOR * usual_micros));
+        disks.retain(|((micros, _), _)| {
+            *micros >= least_micros.max(u64::from(slow::FACTOR) * usual_micros)
+        });
         disks.into_iter().map(move |((micros, _), peer)| (peer, SlowDisk { micros, usual_micros }))
     });
     slow.collect()
@@ -172,4 +174,8 @@ pub fn miscounting(peers: &[Peer], symptoms: &Symptoms) -> BTreeSet<PeerId> {
     // If clients avoid several hosts, the fault is more likely on the side of the clients.
     let is_one_host = BTreeSet::from_iter(avoided.clone().map(Peer::host)).len() == 1;
     cut_off.chain(avoided.filter(|_| is_one_host).map(|it| it.id)).collect()
+}
+
+fn micros(time: Duration) -> u64 {
+    time.as_micros().try_into().unwrap_or(u64::MAX)
 }

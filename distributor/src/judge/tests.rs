@@ -83,7 +83,7 @@ fn a_trickle_of_answers_is_like_silence() {
     let (mut judge, now) = (Judge::default(), Instant::now());
     for (number, millis) in [(1, 2), (2, 3), (3, 300)] {
         let tickets = [(); 4].map(|()| judge.sent(peer(number), Work::Bulk, now));
-        let answers = (1..).map(|count| ms(count * millis)).take_while(|at| *at < PATIENCE);
+        let answers = (1..).map(|count| ms(count * millis)).take_while(|at| *at < SILENCE);
         answers.zip(tickets).for_each(|(at, it)| judge.answered(peer(number), it, now + at));
     }
     let is_silent = |millis| judge.is_silent(peer(3), ONE_CLASS, now + ms(millis));

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::time::{Instant, sleep, timeout};
+use torus_blockstore::slow::{SILENCE, TOLERATED};
 use torus_blockstore::{Complaint, LARGE_TRANSFER, PeerId, VolumeId};
 use torus_metadata_core::Peer;
 
 use super::Shared;
-use crate::judge::{Likeness, PATIENCE, Probe, TOLERATED, Ticket, Verdict, Work, is_much_longer};
+use crate::judge::{Likeness, Probe, Ticket, Verdict, Work, is_much_longer};
 use crate::peers::REQUEST_TIMEOUT;
 use crate::{Health, PeerError, Refusal, Request, Response};
 
@@ -150,7 +151,7 @@ impl Shared {
         };
         // Single probes vary more than means do.
         let is_slow =
-            usual.map_or(count == 1 && took > PATIENCE, |usual| is_much_longer(took, 2 * usual));
+            usual.map_or(count == 1 && took > SILENCE, |usual| is_much_longer(took, 2 * usual));
         if is_slow { Probe::Slow } else { Probe::Good }
     }
 

@@ -1,7 +1,6 @@
 //! Selects the peers for new blocks, and computes the free space.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
@@ -11,16 +10,9 @@ use torus_blockstore::{
 use torus_metadata_core::{Domains, RingVersion, SlowPeers, Volume, drop_while_enough};
 
 use super::{STARTUP_TIMEOUT, Shared};
-use crate::judge::Verdict;
+use crate::judge::{Doubt, Verdict};
 use crate::space::{peers_with_room, space};
 use crate::{Health, PeerError, Placer, Refusal, Request, Usage};
-
-/// How long a peer counts as completely full after it had no space for a block. By then it has reported
-/// its usage.
-const FULL_BACKOFF: Duration = Duration::from_secs(1);
-
-/// How long a peer gets no new blocks after it had not checked its store yet.
-const CHECK_BACKOFF: Duration = Duration::from_secs(2);
 
 impl Shared {
     /// Places no new blocks on a peer for a while if the error is likely to repeat.
@@ -31,11 +23,9 @@ impl Shared {
             PeerError::StoreDown | PeerError::Refused(Refusal::Disk) => {
                 self.avoid(peer, Verdict::Out, "it cannot use its disk")
             }
-            PeerError::Refused(Refusal::Full) => {
-                _ = self.full.lock().insert(peer, now + FULL_BACKOFF)
-            }
+            PeerError::Refused(Refusal::Full) => self.judge.lock().doubt(peer, Doubt::Full, now),
             PeerError::Refused(Refusal::Unchecked) => {
-                _ = self.unchecked.lock().insert(peer, now + CHECK_BACKOFF)
+                self.judge.lock().doubt(peer, Doubt::Unchecked, now)
             }
             _ => {}
         }
@@ -64,14 +54,13 @@ impl Shared {
         let of_volume = |it: &Volume| (layout(it, block, &ring), it.has_own_layout());
         let (layout, is_own) = self.rings.volume(volume, of_volume)?;
         let (domains, needed, now) = (ring.domains(), layout.copies as usize, Instant::now());
-        let is_unchecked =
-            |peer| self.unchecked.lock().get(&peer).is_some_and(|&until| now < until);
+        let is_unchecked = |peer| self.judge.lock().is_doubted(peer, Doubt::Unchecked, now);
         let mut healthy = ring.ring().present_in(&layout);
         healthy.retain(|peer| self.peers.is_up(*peer) && !is_unchecked(*peer));
         let avoided = self.judge.lock().avoided();
         let out = avoided.iter().filter(|(_, verdict)| *verdict == Verdict::Out);
         drop_while_enough(&mut healthy, out.map(|it| it.0), |rest| domains.suffice(rest, needed));
-        let was_full = |peer| self.full.lock().get(&peer).is_some_and(|&until| now < until);
+        let was_full = |peer| self.judge.lock().is_doubted(peer, Doubt::Full, now);
         let usage =
             |peer| if was_full(peer) { Some(Usage::NO_SPACE) } else { self.peers.usage(peer) };
         let healthy: Vec<_> = healthy.into_iter().map(|peer| (peer, usage(peer))).collect();

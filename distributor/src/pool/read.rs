@@ -13,12 +13,13 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
+use torus_blockstore::slow::TOLERATED;
 use torus_blockstore::{BlockRef, ByteRange, Layout, PeerId, PoolError, PoolFuture};
 use torus_metadata_core::Volume;
 
 use super::Shared;
 use crate::hedge::{HEDGE_DELAY, Miss, early_delay};
-use crate::judge::{TOLERATED, is_much_longer};
+use crate::judge::is_much_longer;
 use crate::protocol::{LIST_MAX, total_length};
 use crate::{Health, PeerError, Refusal, Request, Response};
 

@@ -13,11 +13,11 @@ use torus_blockstore::{BlockRef, ByteRange, PeerId};
 use super::Shared;
 use super::coded::Stripe;
 use crate::hedge::HEDGE_DELAY;
+use crate::judge::Doubt;
 use crate::{PeerError, Refusal, Request, Response};
 
 /// The most ranges per request. The disk gets all at once, and a hard disk reads this many within [`HEDGE_DELAY`].
 const RANGES_MAX: usize = 64;
-const OUTDATED_FOR: Duration = Duration::from_secs(60);
 
 /// How long the source of a block is remembered. A stale one only makes the caller fall back to single reads.
 const REMEMBERED_FOR: Duration = Duration::from_millis(100);
@@ -47,8 +47,7 @@ pub(super) fn read_many(
     if sources.until < Some(now) {
         sources = Sources { until: Some(now + REMEMBERED_FOR), ..Sources::default() };
     }
-    let is_current =
-        |peer: &PeerId| shared.outdated.lock().get(peer).is_none_or(|until| *until < now);
+    let is_current = |peer: &PeerId| !shared.judge.lock().is_doubted(*peer, Doubt::Outdated, now);
     for (position, &(block, range)) in ranges.iter().enumerate() {
         let (stripe, peer) =
             sources.blocks.entry(block).or_insert_with(|| match shared.expected_stripe(block) {
@@ -78,7 +77,7 @@ pub(super) fn read_many(
     async move {
         for (peer, batch, answer) in answers.await {
             if matches!(answer, Ok(Err(PeerError::Refused(Refusal::Invalid)))) {
-                shared.outdated.lock().insert(peer, now + OUTDATED_FOR);
+                shared.judge.lock().doubt(peer, Doubt::Outdated, now);
                 shared.sources.lock().until = None;
             } else if let Ok(Ok(Response::Data(mut data))) = answer
                 && data.len() == batch.bytes as usize

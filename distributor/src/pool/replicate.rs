@@ -10,17 +10,15 @@ use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use torus_blockstore::slow::SILENCE;
 use torus_blockstore::{BlockRef, PeerId, PoolFuture, ReplicationError, VolumeId};
 
 use super::Shared;
-use crate::judge::PATIENCE;
 use crate::write::{Event, ReplicatedWrite};
 use crate::{PeerError, Refusal, Request, Response};
 
 /// How often a pending change asks the judge whether to keep waiting.
 const TICK: Duration = Duration::from_millis(125);
-/// The shortest time between two warnings about failed requests to the same peer.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The reply of one peer.
 pub(super) type Answer = (PeerId, Result<Response, PeerError>);
@@ -78,9 +76,9 @@ impl Shared {
                 let began = Instant::now();
                 let Ok(answer) = timeout(TICK, answers.next()).await else {
                     // After a pause of this process, replies may be waiting in the sockets.
-                    let was_paused = began.elapsed() > PATIENCE / 2;
+                    let was_paused = began.elapsed() > SILENCE / 2;
                     waited = if was_paused { Duration::ZERO } else { waited + TICK };
-                    if waited >= PATIENCE {
+                    if waited >= SILENCE {
                         write.waiting().for_each(|peer| self.avoid_if_silent(peer));
                     }
                     continue;
@@ -102,7 +100,7 @@ impl Shared {
     ) -> Option<PeerId> {
         let mut avoided = write.waiting().filter(|peer| self.judge.lock().is_avoided(*peer));
         let (volume, block) = match change {
-            Change::Delete => return avoided.next().filter(|_| waited >= PATIENCE),
+            Change::Delete => return avoided.next().filter(|_| waited >= SILENCE),
             Change::Seal { needed, .. } if write.succeeded() < needed => return None,
             Change::Append(volume) => (volume, None),
             Change::Seal { block, .. } | Change::Put(block) => (block.volume, Some(block)),
@@ -124,7 +122,7 @@ impl Shared {
                     PeerError::NoReply
                         | PeerError::Refused(Refusal::ShuttingDown | Refusal::Unchecked)
                 );
-                if !is_logged && self.may_warn(peer) {
+                if !is_logged && self.judge.lock().may_warn(peer, Instant::now()) {
                     tracing::warn!(%peer, %error, "a peer failed a request");
                 } else {
                     tracing::debug!(%peer, %error, "a peer failed a request");
@@ -133,16 +131,5 @@ impl Shared {
                 Event::Failed(peer)
             }
         }
-    }
-
-    /// Limits the rate of warnings about a peer, because many requests can fail at once.
-    fn may_warn(&self, peer: PeerId) -> bool {
-        let now = Instant::now();
-        let mut warnings = self.warnings.lock();
-        let is_new = warnings.get(&peer).is_none_or(|&last| last + WARNING_INTERVAL <= now);
-        if is_new {
-            warnings.insert(peer, now);
-        }
-        is_new
     }
 }

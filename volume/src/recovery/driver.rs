@@ -162,7 +162,7 @@ impl Recovery<'_> {
         }
         // Skipping a slow peer must not leave a block with a single copy.
         let must_wait = self.cluster.view.read().healing.slow_peers == Some(SlowPeers::Wait);
-        self.pace.set_patient(must_wait || self.cluster.min_replicas() < 2);
+        self.pace.wait_for_all(must_wait || self.cluster.min_replicas() < 2);
         self.fence(&located).await?;
         let ahead = (READ_AHEAD / self.cluster.pool.block_size() as usize).clamp(1, 8);
         let mut blocks = stream::iter(located)
@@ -523,7 +523,7 @@ impl Recovery<'_> {
             return Err(error);
         }
         tracing::warn!(volume = %self.volume.name, %error, "recovery cannot continue yet; retrying");
-        self.pace.set_patient(true);
+        self.pace.wait_for_all(true);
         tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
     }

@@ -10,10 +10,8 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use torus_blockstore::PeerId;
+use torus_blockstore::slow::{SILENCE, SILENT_FACTOR};
 
-/// An answer is late after this long, and after this many times as long as others take.
-const PATIENCE: Duration = Duration::from_secs(1);
-const LATE_FACTOR: u32 = 4;
 /// Requests rotate among the peers that answer within this time.
 const QUICK: Duration = Duration::from_millis(100);
 
@@ -21,13 +19,13 @@ const QUICK: Duration = Duration::from_millis(100);
 pub(super) struct Pace {
     /// How long the last request to each peer has taken, or how long it was waited for.
     times: Mutex<BTreeMap<PeerId, Duration>>,
-    is_patient: AtomicBool,
+    waits_for_all: AtomicBool,
 }
 
 impl Pace {
     /// Whether [`ask_all`](Self::ask_all) waits for every answer.
-    pub(super) fn set_patient(&self, is_patient: bool) {
-        self.is_patient.store(is_patient, Ordering::Relaxed);
+    pub(super) fn wait_for_all(&self, waits_for_all: bool) {
+        self.waits_for_all.store(waits_for_all, Ordering::Relaxed);
     }
 
     /// The answers of all peers, except those that come much later than most. `ask` gives `None` if a peer fails.
@@ -40,12 +38,12 @@ impl Pace {
         let mut asked: FuturesUnordered<_> =
             peers.iter().map(|&peer| self.timed(peer, ask(peer))).collect();
         loop {
-            let next = if answers.len() < most || self.is_patient.load(Ordering::Relaxed) {
+            let next = if answers.len() < most || self.waits_for_all.load(Ordering::Relaxed) {
                 asked.next().await
             } else {
-                let were_late = peers.iter().all(|peer| self.time_of(*peer) >= PATIENCE);
-                let least = if were_late { Duration::ZERO } else { PATIENCE };
-                let end = began + least.max(LATE_FACTOR * began.elapsed());
+                let were_late = peers.iter().all(|peer| self.time_of(*peer) >= SILENCE);
+                let least = if were_late { Duration::ZERO } else { SILENCE };
+                let end = began + least.max(SILENT_FACTOR * began.elapsed());
                 timeout_at(end, asked.next()).await.ok().flatten()
             };
             let Some((peer, answer)) = next else { break };
@@ -69,7 +67,7 @@ impl Pace {
         let (began, first) = (Instant::now(), peers[0]);
         let hedge = async {
             let second = *peers.get(1)?;
-            sleep(PATIENCE.max(LATE_FACTOR * self.time_of(second))).await;
+            sleep(SILENCE.max(SILENT_FACTOR * self.time_of(second))).await;
             Some((second, self.timed(second, ask(second)).await.1?))
         };
         tokio::select! {
@@ -90,7 +88,7 @@ impl Pace {
 
     fn note_late(&self, peer: PeerId, asked: Instant) {
         tracing::info!(%peer, "recovering without the answer of a slow peer");
-        self.times.lock().insert(peer, asked.elapsed().max(PATIENCE));
+        self.times.lock().insert(peer, asked.elapsed().max(SILENCE));
     }
 
     fn time_of(&self, peer: PeerId) -> Duration {
@@ -127,7 +125,7 @@ mod tests {
         assert_eq!(all(&pace, &[0, 1, 40]).await, (vec![0, 1], 400));
         assert_eq!(all(&pace, &[0, 40]).await, (vec![0, 40], 4000));
         assert_eq!(all(&pace, &[0, 20, 40]).await, (vec![0, 20, 40], 4000));
-        pace.set_patient(true);
+        pace.wait_for_all(true);
         assert_eq!(all(&pace, &[0, 1, 40]).await, (vec![0, 1, 40], 4000));
     }
 
