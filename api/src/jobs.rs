@@ -85,7 +85,7 @@ impl Jobs {
     }
 
     /// Makes an edit, unless another one of its record has come first.
-    pub(crate) async fn is_first(&self, edit: RecordEdit) -> Result<bool, Failure> {
+    async fn is_first(&self, edit: RecordEdit) -> Result<bool, Failure> {
         match self.tables.commit(vec![edit]).await.map_err(Failure::from) {
             Err(failure) if failure.code() == Code::Conflict => Ok(false),
             committed => committed.map(|_| true),

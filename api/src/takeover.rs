@@ -5,9 +5,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
-use torus_backup::{Row, Tables};
+use torus_backup::{JobRunner, Row, Tables};
 use torus_base::{Run, Setback, Worker, chain};
 use torus_client::{Code, Failure};
 use torus_dial::Caller;
@@ -25,7 +24,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(7);
 pub(crate) struct Takeover {
     backend: Arc<Backend>,
     local: Tables,
-    known: (Revision, BTreeMap<String, Row<Record>>),
+    /// By their credentials and IDs.
+    jobs: JobRunner<Record, (Uuid, Uuid)>,
     /// The last heartbeat of each job with a task, and when it was first seen.
     heartbeats: BTreeMap<(String, Revision), Instant>,
 }
@@ -33,31 +33,32 @@ pub(crate) struct Takeover {
 impl Takeover {
     pub(crate) fn new(backend: &Arc<Backend>, secure: &Secure) -> Self {
         let (backend, local) = (Arc::clone(backend), Tables(Arc::clone(&secure.local)));
-        Self { backend, local, known: Default::default(), heartbeats: BTreeMap::new() }
+        Self { backend, local, jobs: JobRunner::default(), heartbeats: BTreeMap::new() }
     }
 
     /// Of the daemons that try, one succeeds.
-    async fn take(&self, mut row: Row<Record>) -> Result<(), Failure> {
+    async fn take(&mut self, mut row: Row<Record>) -> Result<(), Failure> {
         // It may be of a later version.
         let operation = operations::named(&row.value.operation).filter(|it| it.sequel.is_some());
-        let Some((operation, (user, id))) = operation.zip(parse_key(&row.key)) else {
+        let Some((operation, (user, id))) =
+            operation.zip(parse_key(&row.key).filter(|job| self.jobs.may_claim(job)))
+        else {
             return Ok(());
         };
         let jobs = self.backend.jobs(user);
-        row.value.turn += 1;
-        if !jobs.is_first(row.save()).await? {
-            return Ok(());
-        }
-        tracing::info!(job = %id, operation = operation.route.id, "taking over a job");
+        let tables = jobs.tables.clone();
         let caller = self.caller(user, &row.value);
-        let (backend, Record { turn, task, .. }) = (Arc::clone(&self.backend), row.value);
-        spawn_local(async move {
+        let backend = Arc::clone(&self.backend);
+        let work = async move |row: Row<Record>| {
+            tracing::info!(job = %id, operation = operation.route.id, "taking over a job");
+            let Record { turn, task, .. } = row.value;
             let (Some(caller), Some(sequel), Some(task)) = (caller, &operation.sequel, task) else {
                 let why =
                     "the daemon of this job has stopped, and its credentials are no longer valid";
                 let failure = Failure::new(Code::Forbidden, why)
                     .with_hint("check whether the change has taken effect");
-                return jobs.run((id, turn), &Default::default(), async { failure.into() }).await;
+                let failed = async { failure.into() };
+                return jobs.run((id, turn), &Default::default(), failed).await.is_some();
             };
             let call = backend.call(caller);
             call.progress.note_task(task.clone());
@@ -65,9 +66,13 @@ impl Takeover {
                 let reply = (sequel.finish)(&call, &task).await.unwrap_or_else(Reply::from);
                 operations::in_own_words(reply, operation)
             };
-            jobs.run((id, turn), &call.progress, work).await
-        });
-        Ok(())
+            jobs.run((id, turn), &call.progress, work).await.is_some()
+        };
+        row.value.turn += 1;
+        match self.jobs.claim(&tables, row, ((user, id), ()), work).await.map_err(Failure::from) {
+            Err(failure) if failure.code() == Code::Conflict => Ok(()),
+            claimed => claimed,
+        }
     }
 
     fn caller(&self, credentials: Uuid, record: &Record) -> Option<Caller> {
@@ -88,11 +93,12 @@ impl Worker for Takeover {
     }
 
     async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+        while self.jobs.take_ended().is_some() {}
         // A daemon may wait for its cluster, or for a majority, for a long time.
-        self.local.refresh(&mut self.known).await.map_err(|it| Setback::Postponed(chain(&it)))?;
+        self.jobs.refresh(&self.local).await.map_err(|it| Setback::Postponed(chain(&it)))?;
         let (former, now) = (std::mem::take(&mut self.heartbeats), Instant::now());
         let mut abandoned = Vec::new();
-        for row in self.known.1.values().filter(|row| row.value.task.is_some()) {
+        for row in self.jobs.rows().values().filter(|row| row.value.task.is_some()) {
             let heartbeat = (row.key.clone(), row.revision);
             let since = former.get(&heartbeat).copied().unwrap_or(now);
             abandoned.extend((now - since > SILENCE_MAX).then(|| row.clone()));

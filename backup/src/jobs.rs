@@ -1,8 +1,7 @@
 //! Finds the jobs that this peer can do.
 //!
 //! A peer takes a part of a job by writing its session into it. When that session has ended, another peer takes it. The
-//! first one may still run for a while. So each step is harmless when it comes late, or commits only if the part is
-//! still its own. The leader of the metadata plays no part.
+//! leader of the metadata plays no part.
 
 mod backup;
 mod catch_up;
@@ -19,7 +18,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, join};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use torus_base::{RateLimit, Run, Setback, Worker, Workers, catch_panic};
 use torus_metadata_core::{Revision, SessionId, Share};
@@ -33,14 +31,12 @@ use self::verification::Verifier;
 use crate::error::Result;
 use crate::job::JobKind;
 use crate::task::Task;
-use crate::{Agent, Error, Job, Plan, Row, StoreSettings, Tables, Work, mirror};
+use crate::{Agent, Error, Job, JobRunner, Plan, Row, StoreSettings, Tables, Work, mirror};
 
 /// How often a peer looks at its own copy of the records while a part waits or sends.
 const BUSY_TICK: Duration = Duration::from_millis(50);
 /// How soon new volumes and labels get their defaults.
 const LABEL_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest pause of a peer after a failure of a job. Readers may wait for it.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The name of the worker that runs jobs.
 pub const JOBS_WORKER: &str = "jobs";
@@ -81,21 +77,16 @@ async fn run_task(task: Task) -> bool {
 }
 
 /// The worker that begins due schedules and takes parts of jobs. The parts run as tasks, and their failures are those of their jobs.
-struct Runner<'a> {
+struct JobsWorker<'a> {
     agent: &'a Rc<Agent>,
     local: &'a Tables,
     /// Whether to look again soon.
     has_work: bool,
     /// Ends when the records may have changed since the last run began.
     changed: LocalBoxFuture<'a, ()>,
-    jobs: Known<Job>,
+    jobs: JobRunner<Job, u64, Class>,
     plans: Known<Plan>,
     stores: Known<StoreSettings>,
-    /// Each returns the ID of its job, and whether it has ended well.
-    tasks: JoinSet<(u64, bool)>,
-    running: BTreeMap<u64, Class>,
-    /// When the jobs failed here, and how long they pause.
-    failed: BTreeMap<u64, (Instant, Duration)>,
     rates: BTreeMap<Option<String>, Rc<RateLimit>>,
     /// The plans that were last compared with the defaults, and when.
     compared: Option<(Revision, Instant)>,
@@ -121,7 +112,7 @@ impl Agent {
         let work = async move {
             let (agent, local) = (&self, &local);
             tokio::join!(
-                workers.drive(Runner::new(agent, local)),
+                workers.drive(JobsWorker::new(agent, local)),
                 workers.drive(CatchUp(agent)),
                 workers.drive(StoreChecker::new(agent, local)),
                 workers.drive(Locker::new(agent, local, Locks::New)),
@@ -133,13 +124,13 @@ impl Agent {
     }
 }
 
-impl Worker for Runner<'_> {
+impl Worker for JobsWorker<'_> {
     fn name(&self) -> &'static str {
         JOBS_WORKER
     }
 
     async fn wait(&mut self) {
-        let is_idle = !self.has_work && self.jobs.1.is_empty() && self.plans.1.is_empty();
+        let is_idle = !self.has_work && self.jobs.rows().is_empty() && self.plans.1.is_empty();
         let pause = async {
             sleep(if self.has_work { BUSY_TICK } else { IDLE_TICK }).await;
             if is_idle && timeout(REST, &mut self.changed).await.is_ok() {
@@ -149,7 +140,7 @@ impl Worker for Runner<'_> {
         };
         tokio::select! {
             biased;
-            Some(Ok((id, is_ok))) = self.tasks.join_next() => self.ended(id, is_ok),
+            Some(class) = self.jobs.next_ended() => self.ended(&class),
             // The local copy needs a moment.
             () = self.agent.wake.notified() => sleep(BUSY_TICK / 5).await,
             () = pause => {}
@@ -158,8 +149,8 @@ impl Worker for Runner<'_> {
 
     async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
         self.changed = self.agent.host.changed();
-        while let Some(Ok((id, is_ok))) = self.tasks.try_join_next() {
-            self.ended(id, is_ok);
+        while let Some(class) = self.jobs.take_ended() {
+            self.ended(&class);
         }
         self.has_work = false;
         let Some(share) = self.agent.share() else { return Ok(()) };
@@ -167,7 +158,7 @@ impl Worker for Runner<'_> {
             Err(error) if error.is_conflict() => true,
             has_work => has_work.map_err(Error::setback)?,
         };
-        match self.jobs.1.values().find(|it| it.value.failure.is_some()) {
+        match self.jobs.rows().values().find(|it| it.value.failure.is_some()) {
             Some(job) => Err(Setback::Postponed(format!(
                 "the {} fails; see 'torusctl backup status'",
                 job.value.kind()
@@ -177,19 +168,16 @@ impl Worker for Runner<'_> {
     }
 }
 
-impl<'a> Runner<'a> {
+impl<'a> JobsWorker<'a> {
     fn new(agent: &'a Rc<Agent>, local: &'a Tables) -> Self {
         Self {
             agent,
             local,
             has_work: true,
             changed: agent.host.changed(),
-            jobs: Known::default(),
+            jobs: JobRunner::default(),
             plans: Known::default(),
             stores: Known::default(),
-            tasks: JoinSet::new(),
-            running: BTreeMap::new(),
-            failed: BTreeMap::new(),
             rates: BTreeMap::new(),
             compared: None,
             deleted: 0,
@@ -200,7 +188,7 @@ impl<'a> Runner<'a> {
     async fn step(&mut self, share: &Share) -> Result<bool> {
         let (agent, local) = (self.agent, self.local);
         agent.pacer.observe(agent.syncs());
-        local.refresh(&mut self.jobs).await?;
+        self.jobs.refresh(local).await?;
         // If two peers think that they are the first, one of their transactions fails.
         if share.is_first() {
             local.refresh(&mut self.plans).await?;
@@ -213,42 +201,37 @@ impl<'a> Runner<'a> {
                 }
                 self.compared = Some((self.plans.0, Instant::now()));
             }
-            plans::begin_due(agent, &self.plans.1, &self.jobs.1).await?;
+            plans::begin_due(agent, &self.plans.1, self.jobs.rows()).await?;
             plans::forget_deleted(agent, local, &mut self.deleted).await?;
         }
-        if self.jobs.1.is_empty() {
+        if self.jobs.rows().is_empty() {
             return Ok(false);
         }
         local.refresh(&mut self.stores).await?;
         let own = share.session();
         self.share_rates(own);
-        self.failed.retain(|_, (at, _)| at.elapsed() < 20 * PAUSE_MAX);
         let Some((mut row, part)) = self.choose(share) else {
             return Ok(self
                 .jobs
-                .1
+                .rows()
                 .values()
                 .any(|it| it.value.parts.len() > 1 && it.value.failure.is_none()));
         };
         row.value.parts[part].worker = Some(own);
-        row.revision = agent.tables.commit(vec![row.save()]).await?;
-        let (id, rate) =
-            (row.value.id, Rc::clone(self.rates.entry(row.value.store.clone()).or_default()));
-        self.running.insert(id, class(&row.value, part).0);
-        let task = Task::new(Rc::clone(agent), row, part, rate);
-        self.tasks
-            .spawn_local(async move { (id, catch_panic(run_task(task)).await.unwrap_or(false)) });
+        let rate = Rc::clone(self.rates.entry(row.value.store.clone()).or_default());
+        let job = (row.value.id, class(&row.value, part).0);
+        let work = |row| run_task(Task::new(Rc::clone(agent), row, part, rate));
+        self.jobs.claim(&agent.tables, row, job, work).await?;
         Ok(true)
     }
 
     /// The part that has waited longest, of those that this peer has a place for.
     fn choose(&self, share: &Share) -> Option<(Row<Job>, usize)> {
-        let open = self.jobs.1.values().filter_map(|row| {
+        let open = self.jobs.rows().values().filter_map(|row| {
             let job = &row.value;
-            let pauses = self.failed.get(&job.id).is_some_and(|(at, pause)| at.elapsed() < *pause);
             let part = job
                 .open_part(|session| share.is_of_other(session))
-                .filter(|_| !pauses && !self.running.contains_key(&job.id))?;
+                .filter(|_| self.jobs.may_claim(&job.id))?;
             // The peer that finds a schedule due also dates its snapshots. Clocks that differ would cause more copies, and
             // so expire others early.
             let reads_clock =
@@ -257,8 +240,7 @@ impl<'a> Runner<'a> {
                 return None;
             }
             let (class, places) = class(job, part);
-            (self.running.values().filter(|it| **it == class).count() < places)
-                .then_some((row, part))
+            (self.jobs.running().filter(|it| **it == class).count() < places).then_some((row, part))
         });
         open.min_by_key(|(row, _)| row.revision).map(|(row, part)| (row.clone(), part))
     }
@@ -266,7 +248,7 @@ impl<'a> Runner<'a> {
     /// Divides the rate of each store by the peers that may send to it.
     fn share_rates(&mut self, own: SessionId) {
         for Row { key, value: store, .. } in self.stores.1.values() {
-            let jobs = self.jobs.1.values().map(|row| &row.value);
+            let jobs = self.jobs.rows().values().map(|row| &row.value);
             let sending = jobs.filter(|job| {
                 job.store.as_ref() == Some(key) && !matches!(job.work, Work::Fill { .. })
             });
@@ -282,14 +264,9 @@ impl<'a> Runner<'a> {
         }
     }
 
-    fn ended(&mut self, id: u64, is_ok: bool) {
-        if let Some((JobKind::Restore, ..)) = self.running.remove(&id) {
+    fn ended(&self, (kind, ..): &Class) {
+        if *kind == JobKind::Restore {
             self.agent.packs.clear();
-        }
-        let pause =
-            self.failed.remove(&id).map_or(2 * IDLE_TICK, |(_, pause)| PAUSE_MAX.min(2 * pause));
-        if !is_ok {
-            self.failed.insert(id, (Instant::now(), pause));
         }
     }
 }
