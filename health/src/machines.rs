@@ -1,23 +1,23 @@
 //! Which peers fail together, and how many such failures a block survives. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use torus_blockstore::{ErasureCode, PeerId, Piece};
-use torus_metadata_core::{Margin, Peer, machines, spare_domains};
+use torus_metadata_core::{Margin, Peer, failing_machines, spare_domains};
 
 /// A part of a block (a copy or a piece), and the peer that stores it.
 pub(crate) type Held = (PeerId, Option<Piece>);
 
-/// Maps each peer to a machine number. If the whole cluster runs on one machine, peers are grouped by address.
+/// Maps each peer to a machine number.
 #[derive(Clone, Debug)]
 pub(crate) struct Machines(BTreeMap<PeerId, usize>);
 
 impl Machines {
     pub(crate) fn of(peers: &[Peer]) -> Self {
-        let (reported, mut numbers) = (machines(peers), BTreeMap::new());
-        let are_several = reported.values().collect::<BTreeSet<_>>().len() > 1;
+        let reported = failing_machines(peers);
+        let mut numbers = BTreeMap::new();
         let numbered = peers.iter().enumerate().map(|(index, peer)| {
-            let machine = reported.get(peer.host()).filter(|_| are_several);
+            let machine = reported.get(peer.host());
             (peer.id, *numbers.entry(machine.ok_or(peer.host())).or_insert(index))
         });
         Self(numbered.collect())

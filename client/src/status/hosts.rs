@@ -1,11 +1,9 @@
 //! The hosts of a cluster: which of them are one machine, and whether copies share one. Pure.
-//!
-//! A cluster that is on one machine as a whole is judged by its addresses, so that trials work like real clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{Layout, PeerId};
-use torus_metadata::{RingKind, RingMember, host_of, machines};
+use torus_metadata::{RingKind, RingMember, failing_machines, host_of, machines};
 
 use super::group::{Group, Member};
 use super::overview::{Overview, Store};
@@ -17,9 +15,8 @@ pub(crate) type Machine<'a> = BTreeSet<&'a str>;
 
 pub struct Hosts<'a> {
     pub(super) metadata: &'a Metadata,
-    /// The machine of each host that has reported it.
+    /// The machine of each host, as far as that decides which of them fail together.
     machines: BTreeMap<&'a str, &'a str>,
-    are_one_machine: bool,
 }
 
 /// Why two copies of a block can be on one machine, though there are several.
@@ -33,19 +30,17 @@ pub enum Sharing<'a> {
 
 impl<'a> Hosts<'a> {
     pub fn of(metadata: &'a Metadata) -> Self {
-        let machines = machines(&metadata.peers);
-        let distinct = machines.values().collect::<BTreeSet<_>>().len();
-        Self { metadata, are_one_machine: machines.len() > 1 && distinct == 1, machines }
+        Self { metadata, machines: failing_machines(&metadata.peers) }
     }
 
     /// Whether there are several hosts, and all that have reported their machine are the same.
     pub(crate) fn are_one_machine(&self) -> bool {
-        self.are_one_machine
+        self.machines.is_empty() && machines(&self.metadata.peers).len() > 1
     }
 
     /// The hosts that fail together with this one.
     pub fn machine(&self, host: &'a str) -> Machine<'a> {
-        let own = self.machines.get(host).filter(|_| !self.are_one_machine);
+        let own = self.machines.get(host);
         let others = self.machines.iter().filter(|(_, machine)| Some(*machine) == own);
         others.map(|(host, _)| *host).chain([host]).collect()
     }

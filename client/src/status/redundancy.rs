@@ -1,7 +1,9 @@
-//! How many copies blocks have, for `torusctl status`.
+//! The copies that the peers have counted while they rebalance. These counts show the progress of repairs. Whether a volume
+//! is safe is for `torus_health` to say, except in a cluster that is too old for a census.
 
 use torus_distributor::Redundancy;
-use torus_metadata::Ring;
+use torus_health::{Cause, Verdict};
+use torus_metadata::{Ring, VolumeState};
 
 use crate::clock::span;
 use crate::peers::probe::Statuses;
@@ -65,12 +67,41 @@ impl Safety {
         self.redundancy.missing_bytes.checked_div(self.bytes_per_second)
     }
 
-    /// One line of a status.
+    /// One line of a status, by the counts alone.
     pub fn line(&self) -> String {
-        let Redundancy { blocks, incomplete, missing_bytes, coded, unreadable, .. } =
-            self.redundancy;
+        self.with_progress(self.summary())
+    }
+
+    /// One line of a status that agrees with the verdicts on the volumes. The counts add the details.
+    pub(super) fn line_for<'a>(
+        &self,
+        verdicts: impl Iterator<Item = &'a Verdict> + Clone,
+    ) -> String {
+        let lacks_copies = |verdict: &&Verdict| {
+            verdict
+                .causes
+                .iter()
+                .any(|cause| matches!(cause, Cause::Gap(_) | Cause::Exposed | Cause::Loss))
+        };
+        let is_counted = |verdict: &Verdict| {
+            verdict.causes.iter().all(|cause| cause.state() != VolumeState::Unknown)
+        };
+        let summary = match verdicts.clone().filter(lacks_copies).count() {
+            0 if self.used_blocks > 0 && verdicts.clone().all(is_counted) => {
+                "no volume lacks copies".to_owned()
+            }
+            _ if self.redundancy.incomplete > 0 || self.used_blocks == 0 => self.summary(),
+            0 if self.is_partial => self.summary(),
+            0 => "not counted yet".to_owned(),
+            volumes => format!("missing in {}", count(volumes, "volume")),
+        };
+        self.with_progress(summary)
+    }
+
+    fn summary(&self) -> String {
+        let Redundancy { blocks, incomplete, unreadable, .. } = self.redundancy;
         let all = blocks.iter().sum::<u64>() + unreadable;
-        let mut line = match incomplete {
+        match incomplete {
             0 if self.is_partial => "not known while peers are down or sick".to_owned(),
             0 if self.used_blocks == 0 => "no blocks are stored".to_owned(),
             0 if all == 0 || self.is_counting => "not counted yet".to_owned(),
@@ -90,7 +121,11 @@ impl Safety {
                 let columns = columns.collect::<Vec<_>>().join(", ");
                 format!("{incomplete} of {} lack copies: {columns}", count(all, "block"))
             }
-        };
+        }
+    }
+
+    fn with_progress(&self, mut line: String) -> String {
+        let Redundancy { missing_bytes, coded, .. } = self.redundancy;
         if coded > 0 {
             line.push_str(&format!("; {coded} erasure-coded"));
         }

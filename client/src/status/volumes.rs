@@ -83,6 +83,14 @@ impl Store {
         all
     }
 
+    /// The line of a status about copies.
+    pub fn copies_line(&self) -> String {
+        if self.metadata.level < FeatureLevel::STATES {
+            return self.peers.safety.line();
+        }
+        self.peers.safety.line_for(self.verdicts().iter().map(|(_, verdict)| verdict))
+    }
+
     /// The verdict on a volume that would be created now.
     pub(crate) fn verdict_on_new(&self) -> Verdict {
         judge(&self.situation(), [&Metadata::new_volume()]).remove(0)

@@ -169,7 +169,7 @@ fn storage<'a>(sample: &Sample, store: &'a Store, activity: &Activity) -> Storag
     Storage {
         peers: &peers.peers,
         space: format!("{}. Free: {}. Hosts: {hosts}.", peers.summary(), peers.free.line()),
-        copies: peers.safety.line(),
+        copies: store.copies_line(),
         redundancy: status::redundancy(&peers.safety),
         summary: StoreSummary {
             peers: status::peers(store),

@@ -52,8 +52,8 @@ pub use model::{
     SnapshotId, SnapshotOwner, Step, Stopwatch, Symptoms, Table, Task, Tenancy, Token, TokenId,
     Transaction, Trashed, Volume, VolumeActivity, VolumeDefaults, VolumeEdit, VolumeFormat,
     VolumeList, VolumeSetting, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
-    deciding_layouts, drop_while_enough, final_name, heal, host_of, layouts, machines, majority,
-    obstacle, spare_domains, temporary_name,
+    deciding_layouts, drop_while_enough, failing_machines, final_name, heal, host_of, layouts,
+    machines, majority, obstacle, spare_domains, temporary_name,
 };
 pub use model::{
     Census, Findings, Gap, Home, HomePolicy, Loss, LostLog, LostPart, LostRange, Margin,

@@ -47,7 +47,9 @@ pub use self::command::Command;
 #[cfg(test)]
 pub(crate) use self::command::CommandKind;
 pub use self::compaction::{Compaction, Forwarding, LastKnown, VolumeFormat};
-pub use self::domains::{Domains, drop_while_enough, machines, majority, spare_domains};
+pub use self::domains::{
+    Domains, drop_while_enough, failing_machines, machines, majority, spare_domains,
+};
 pub use self::event::{Event, EventKind};
 pub use self::feed::Feed;
 pub use self::findings::{Census, Findings, Gap, Margin, StoreReport, VolumeState};

@@ -130,7 +130,7 @@ fn capacity(store: &Store) -> String {
         store.peers.free.line(),
         store.metadata.volumes.len(),
         store.in_use(),
-        store.peers.safety.line(),
+        store.copies_line(),
     )
 }
 

@@ -163,6 +163,14 @@ pub fn machines<'a>(peers: impl IntoIterator<Item = &'a Peer>) -> BTreeMap<&'a s
     machines.filter(|(_, machine)| !machine.is_empty()).collect()
 }
 
+/// The [`machines`] that fail as one. Empty if the whole cluster is on one machine: its hosts then count as separate, so
+/// that trials work like real clusters.
+pub fn failing_machines(peers: &[Peer]) -> BTreeMap<&str, &str> {
+    let machines = machines(peers);
+    let are_several = machines.values().collect::<BTreeSet<_>>().len() > 1;
+    if are_several { machines } else { BTreeMap::new() }
+}
+
 /// The quorum of this many voters.
 pub fn majority(voters: usize) -> usize {
     voters / 2 + 1
