@@ -6,11 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use torus_tests::{
-    Cluster, ClusterOptions, Folder, Outcome, Process, Stopwatch, binary, config_home, free_port,
-    run, slack, tool, wait_until,
+    Cluster, ClusterOptions, Folder, Outcome, Process, Stopwatch, binary, config_home, copy_dir,
+    free_port, run, slack, tool, wait_until,
 };
 
-use crate::recover::copy_dir;
 use crate::refused::{FAILURE, USAGE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(40);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
-use torus_tests::{Cluster, ClusterOptions, Outcome, Process, binary, run, wait_until};
+use torus_tests::{Cluster, ClusterOptions, Outcome, Process, binary, copy_dir, run, wait_until};
 
 const BOUND: Duration = Duration::from_secs(60);
 
@@ -244,8 +244,7 @@ fn a_peer_that_was_restored_from_an_older_snapshot_catches_up_and_votes_again() 
     cluster.ctl(&["member", "transfer-leader", &cluster.address(0)]).success();
     cluster.stop(2);
     let (dir, older) = (cluster.data_dir(2), cluster.folder().join("older"));
-    let paths = [&dir, &older].map(|path| path.to_str().expect("a path in UTF-8"));
-    run(Path::new("/bin/cp"), ["-a", paths[0], paths[1]], BOUND).success();
+    copy_dir(&dir, &older);
     cluster.restart(2);
     for number in 0..5 {
         cluster.create_volume(&format!("disk{number}"), "16MiB");
@@ -282,8 +281,7 @@ fn hosts_from_backups_of_different_times_agree_on_metadata_and_data() {
     cluster.kill9_all();
     let backups = [0, 1].map(|index| cluster.folder().join(format!("backup{index}")));
     for (index, backup) in backups.iter().enumerate() {
-        run(Path::new("/bin/cp"), [Path::new("-a"), &cluster.data_dir(index), backup], BOUND)
-            .success();
+        copy_dir(&cluster.data_dir(index), backup);
     }
     cluster.restart_all();
     cluster.wait_for_health(0);

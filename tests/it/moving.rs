@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use torus_tests::{Cluster, ClusterOptions, Process, run, tool, wait_until};
+use torus_tests::{Cluster, ClusterOptions, Process, copy_dir, wait_until};
 
 use crate::joining::wait_for_log;
 use crate::refused::{FAILURE, assert_refused};
@@ -86,7 +86,7 @@ fn two_disks_of_a_host_run_in_each_others_mount_points() {
     // A copy in the place of another disk does not run beside its original.
     fs::rename(cluster.data_dir(0), cluster.data_dir(8)).unwrap();
     first.pause();
-    run(&tool("cp"), ["-a".into(), cluster.data_dir(1), cluster.data_dir(0)], BOUND).success();
+    copy_dir(&cluster.data_dir(1), &cluster.data_dir(0));
     first.resume();
     let mut copy = start(&cluster, 0, "copy", &[]);
     assert_eq!(copy.wait(BOUND), FAILURE, "{}", copy.log());

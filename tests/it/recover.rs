@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use torus_tests::{
-    Cluster, ClusterOptions, History, Outcome, Process, Random, binary, free_port, run, wait_until,
+    Cluster, ClusterOptions, History, Outcome, Process, Random, binary, copy_dir, free_port, run,
+    wait_until,
 };
 
 use crate::members::wait_for_voters;
@@ -20,12 +21,6 @@ fn recover(cluster: &Cluster, index: usize, more: &[&str]) -> Outcome {
     let dir = dir.to_str().expect("a path in UTF-8");
     let arguments = ["recover", "--data-dir", dir].into_iter().chain(more.iter().copied());
     run(&binary("torusctl"), arguments, BOUND)
-}
-
-#[track_caller]
-pub(crate) fn copy_dir(from: &Path, to: &Path) {
-    let arguments = ["-a", from.to_str().unwrap(), to.to_str().unwrap()];
-    run(Path::new("/bin/cp"), arguments, BOUND).success();
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! A cluster of `torusd` processes on loopback, in a temporary folder.
 
+mod waits;
+
 use std::ffi::OsString;
 use std::fs;
 use std::net::TcpStream;
@@ -20,8 +22,6 @@ use crate::wait::wait_until;
 
 const COMMAND_BOUND: Duration = Duration::from_secs(30);
 const START_BOUND: Duration = Duration::from_secs(20);
-/// Copies may have to be made first.
-const HEALTH_BOUND: Duration = Duration::from_secs(90);
 const STOP_BOUND: Duration = Duration::from_secs(20);
 /// Time until the lock of a killed client is free, as its session must expire.
 const LOCK_BOUND: Duration = Duration::from_secs(30);
@@ -81,8 +81,9 @@ pub struct Cluster {
 
 #[derive(Debug)]
 struct Daemon {
-    /// The last part of its loopback address.
-    host: u8,
+    /// The network namespace that it runs in.
+    namespace: Option<String>,
+    host: String,
     port: u16,
     process: Option<Process>,
 }
@@ -121,6 +122,12 @@ impl Cluster {
         }
     }
 
+    /// The same for tests that use the protocols below TLS.
+    #[track_caller]
+    pub fn bare_insecure(size: &'static str) -> Self {
+        Self { is_insecure: true, ..Self::bare(size) }
+    }
+
     /// Initialises the cluster and adds all daemons to the ring, as an operator does.
     #[track_caller]
     pub fn form(&self, options: &ClusterOptions) {
@@ -141,8 +148,19 @@ impl Cluster {
     /// The same on the host `127.0.0.HOST`, with further arguments.
     #[track_caller]
     pub fn add_daemon_on(&mut self, host: u8, arguments: &[&str]) -> usize {
+        self.add_daemon_in(None, format!("127.0.0.{host}"), arguments)
+    }
+
+    /// The same on any address of this machine, or of one of its network namespaces.
+    #[track_caller]
+    pub fn add_daemon_in(
+        &mut self,
+        namespace: Option<String>,
+        host: String,
+        arguments: &[&str],
+    ) -> usize {
         let index = self.daemons.len();
-        self.daemons.push(Daemon { host, port: ports::free(), process: None });
+        self.daemons.push(Daemon { namespace, host, port: ports::free(), process: None });
         self.restart_with(index, arguments);
         index
     }
@@ -223,7 +241,12 @@ impl Cluster {
         if let Some(port) = self.nbd_port {
             command.args(["--nbd-address", &format!("127.0.0.{}:{port}", index + 1)]);
         }
-        command.args(self.security()).envs(self.clock(&name(index)));
+        // `--insecure` is only for loopback addresses.
+        let is_remote = self.daemons[index].namespace.is_some();
+        command.args(
+            self.security().map(|option| if is_remote { "--insecure-network" } else { option }),
+        );
+        command.envs(self.clock(&name(index)));
         command
     }
 
@@ -233,6 +256,11 @@ impl Cluster {
     }
 
     fn torusd(&self, index: usize) -> Command {
+        if let Some(namespace) = &self.daemons[index].namespace {
+            let mut command = Command::new(tool("ip"));
+            command.args(["netns", "exec", namespace]).arg(binary("torusd"));
+            return command;
+        }
         if !self.count_syncs {
             return Command::new(binary("torusd"));
         }
@@ -258,7 +286,7 @@ impl Cluster {
 
     /// `HOST:PORT` of daemon `index`.
     pub fn address(&self, index: usize) -> String {
-        format!("127.0.0.{}:{}", self.daemons[index].host, self.daemons[index].port)
+        format!("{}:{}", self.daemons[index].host, self.daemons[index].port)
     }
 
     pub fn data_dir(&self, index: usize) -> PathBuf {
@@ -268,6 +296,18 @@ impl Cluster {
     /// The folder of the cluster. Tests may put their own files there.
     pub fn folder(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// Leaves the folder in place after the test, for analysis.
+    pub fn keep_folder(&mut self) {
+        self.folder.keep();
+    }
+
+    /// Describes a daemon that has ended by itself, if there is one.
+    pub fn crashed(&mut self) -> Option<String> {
+        self.daemons.iter_mut().enumerate().find_map(|(index, daemon)| {
+            Some(format!("{} ended by itself: {}", name(index), daemon.process.as_mut()?.ended()?))
+        })
     }
 
     /// Process ID of the running daemon `index`.
@@ -282,7 +322,7 @@ impl Cluster {
     }
 
     /// The daemons that were started and not stopped.
-    pub(crate) fn running(&self) -> impl Iterator<Item = usize> {
+    pub fn running(&self) -> impl Iterator<Item = usize> {
         (0..self.daemons.len()).filter(|&index| self.daemons[index].process.is_some())
     }
 
@@ -475,49 +515,6 @@ impl Cluster {
     #[track_caller]
     pub fn blocks_moved(&self) -> u64 {
         self.peers().iter().filter_map(|peer| peer["blocks_moved"].as_u64()).sum()
-    }
-
-    /// Waits until `count` daemons are up as peers.
-    #[track_caller]
-    pub fn wait_for_peers(&self, count: usize) {
-        wait_until(&format!("{count} peers are up"), START_BOUND, || {
-            let list = self.ctl(&["--json", "peer", "list"]);
-            let peers = serde_json::from_str(&list.stdout).map(|list| rows(list, "peers"));
-            let up = |peers: Vec<Value>| peers.iter().filter(|peer| peer["state"] == "up").count();
-            if peers.map(up).is_ok_and(|up| up == count) { Ok(()) } else { Err(list) }
-        });
-    }
-
-    /// Waits until a daemon's store has the newest format. A new or restored superblock names an older one, until the daemon has
-    /// read the feature level of the cluster.
-    #[track_caller]
-    pub fn wait_for_store_format(&self, index: usize) {
-        const BOUND: Duration = Duration::from_secs(60);
-        const VERSION_OFFSET: usize = 8;
-        const NEWEST: u8 = 3;
-        let path = self.data_dir(index).join("block/superblock");
-        wait_until("the store has the newest format", BOUND, || {
-            let superblock = fs::read(&path).map_err(|error| error.to_string())?;
-            let version = superblock[VERSION_OFFSET];
-            if version == NEWEST { Ok(()) } else { Err(format!("version {version}")) }
-        });
-    }
-
-    /// Waits until `torusctl health` ends with `code`: 0 healthy, 1 degraded, 2 unavailable.
-    #[track_caller]
-    pub fn wait_for_health(&self, code: i32) {
-        wait_until(&format!("health says {code}"), HEALTH_BOUND, || {
-            let health = self.ctl(&["health"]);
-            if health.code == code { Ok(()) } else { Err(health) }
-        });
-    }
-
-    /// Runs `torusctl wait --healthy`, which says what it still waits for if `bound` is not enough.
-    #[track_caller]
-    pub fn wait_until_healthy(&self, bound: Duration) {
-        let timeout = format!("{}s", bound.as_secs());
-        let wait = ["wait", "--healthy", "--timeout", &timeout];
-        self.ctl_within(bound + COMMAND_BOUND, &wait).success();
     }
 
     /// The daemon that leads the Raft group.

@@ -1,9 +1,13 @@
 //! The temporary folder of a test.
 
 use std::path::Path;
+use std::time::Duration;
 use std::{fs, thread};
 
 use tempfile::TempDir;
+
+use crate::process::run;
+use crate::tools::tool;
 
 /// How many of the last lines of each log a failed test shows.
 const LOG_LINES: usize = 60;
@@ -44,4 +48,10 @@ impl Drop for Folder {
             eprintln!("---- {file}, from line {}\n{}", from + 1, lines[from..].join("\n"));
         }
     }
+}
+
+/// Copies a folder with everything in it, and keeps holes.
+#[track_caller]
+pub fn copy_dir(from: &Path, to: &Path) {
+    run(&tool("cp"), [Path::new("-a"), from, to], Duration::from_secs(60)).success();
 }

@@ -29,7 +29,7 @@ mod wait;
 mod workers;
 
 pub use cluster::{Cluster, ClusterOptions};
-pub use folder::Folder;
+pub use folder::{Folder, copy_dir};
 pub use history::{History, PAGE, Prefix, Random};
 pub use image::Image;
 pub use inject::inject_into;

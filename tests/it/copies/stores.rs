@@ -2,7 +2,7 @@
 
 use std::os::unix::net::UnixListener;
 
-use torus_tests::{run, tool};
+use torus_tests::{copy_dir, run, tool};
 
 use super::*;
 
@@ -152,7 +152,7 @@ fn a_cluster_that_was_rolled_back_keeps_its_new_backups() {
         cluster.wait_for_peers(1);
     };
     cluster.stop(0);
-    run(&tool("cp"), [Path::new("-a"), &data, &earlier], BOUND).success();
+    copy_dir(&data, &earlier);
     restart(&mut cluster);
     (0..40).for_each(|number| _ = json(&cluster, &format!("volume set db --label day={number}")));
     let (forgotten, _) = back_up(&cluster);

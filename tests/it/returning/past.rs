@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use torus_tests::{Cluster, ClusterOptions, NbdServer, Outcome, run, tool, wait_until};
+use torus_tests::{Cluster, ClusterOptions, NbdServer, Outcome, copy_dir, wait_until};
 
 use super::{BOUND, TwoHosts};
 use crate::refused::{FAILURE, assert_refused};
@@ -15,7 +15,7 @@ const NOTICE: &str = "has returned with an earlier state of its disk";
 fn copy_of(cluster: &mut Cluster, daemon: usize) -> PathBuf {
     let (dir, copy) = (cluster.data_dir(daemon), cluster.folder().join("snapshot"));
     cluster.pause(daemon);
-    run(&tool("cp"), [Path::new("-a"), &dir, &copy], BOUND).success();
+    copy_dir(&dir, &copy);
     cluster.resume(daemon);
     copy
 }

@@ -2,19 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use torus_metadata::{AdminClient, GroupStatus, NodeId};
-use torus_tests::{Folder, Process, Stopwatch, binary, free_port, run, tool, wait_until};
+use torus_tests::{Cluster, Process, Stopwatch, tool};
 
 use super::network::Network;
 
 pub(super) const DAEMONS: usize = 5;
-const PORT: u16 = 45_200;
 const FORM_BOUND: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const COMMAND_BOUND: Duration = Duration::from_secs(40);
@@ -25,37 +23,37 @@ pub(super) struct Group {
     addresses: Vec<String>,
     /// strace processes that delay the syncs of a daemon.
     tracers: Vec<(Process, PathBuf)>,
-    processes: Vec<Option<Process>>,
+    cluster: Cluster,
     /// Paused daemons.
     paused: BTreeSet<usize>,
     // Dropped after the processes that use it.
     pub(super) network: Option<Network>,
-    folder: Folder,
 }
 
 impl Group {
     /// Starts five daemons and waits until all are voters.
     #[track_caller]
     pub(super) fn form(handle: Handle, network: Option<Network>) -> Self {
-        let folder = Folder::create();
-        let address = |host| match &network {
-            Some(network) => format!("{}:{PORT}", network.address(host)),
-            None => format!("127.0.0.1:{}", free_port()),
+        // The clients of the soak test are in this process, which has no credentials.
+        let mut cluster = Cluster::bare_insecure("256MiB");
+        for host in 0..DAEMONS {
+            match &network {
+                Some(network) => {
+                    cluster.add_daemon_in(Some(network.space(host)), network.address(host), &[])
+                }
+                None => cluster.add_daemon(),
+            };
+        }
+        cluster.ctl(&["init", "--no-ring"]).success();
+        let addresses = (0..DAEMONS).map(|host| cluster.address(host)).collect();
+        let group = Self {
+            handle,
+            addresses,
+            tracers: Vec::new(),
+            cluster,
+            paused: BTreeSet::new(),
+            network,
         };
-        let addresses = (0..DAEMONS).map(address).collect();
-        let processes = (0..DAEMONS).map(|_| None).collect();
-        let (paused, tracers) = (BTreeSet::new(), Vec::new());
-        let mut group = Self { handle, folder, network, addresses, processes, paused, tracers };
-        // The first one gets no addresses, so it waits to be initialised.
-        group.start_with(0, &[]);
-        for host in 1..DAEMONS {
-            group.start(host);
-        }
-        for address in &group.addresses {
-            wait_until(&format!("{address} answers"), FORM_BOUND, || TcpStream::connect(address));
-        }
-        let init = ["--insecure", "init", "-C", &group.addresses[0], "--no-ring"];
-        run(&binary("torusctl"), init, COMMAND_BOUND).success();
         group.wait_for_voters(DAEMONS).expect("a group that forms");
         group
     }
@@ -65,80 +63,67 @@ impl Group {
     }
 
     pub(super) fn folder(&self) -> &Path {
-        self.folder.path()
+        self.cluster.folder()
     }
 
     /// Keeps the folder after the run, for analysis.
     pub(super) fn keep(&mut self) -> PathBuf {
-        self.folder.keep();
-        self.folder.path().to_owned()
-    }
-
-    /// Starts a daemon with its existing data.
-    #[track_caller]
-    pub(super) fn start(&mut self, host: usize) {
-        let others = self.addresses.join(",");
-        self.start_with(host, &["--join", &others]);
-    }
-
-    #[track_caller]
-    fn start_with(&mut self, host: usize, more: &[&str]) {
-        let mut command = match &self.network {
-            Some(network) => network.command(host, &binary("torusd")),
-            None => Command::new(binary("torusd")),
-        };
-        command.arg("--data-dir").arg(self.data_dir(host));
-        // The clients of the soak test are in this process, which has no credentials.
-        command.args(["--insecure-network", "--size", "256MiB"]);
-        command.args(["--peer-address", &self.addresses[host]]).args(more);
-        let log = self.folder.path().join(format!("torusd-{}.log", host + 1));
-        self.processes[host] = Some(Process::start("torusd", &mut command, &log));
+        self.cluster.keep_folder();
+        self.cluster.folder().to_owned()
     }
 
     /// Daemons that are running and not paused.
     pub(super) fn alive(&self) -> Vec<usize> {
-        let runs = |host: &usize| self.processes[*host].is_some() && !self.paused.contains(host);
-        (0..DAEMONS).filter(runs).collect()
+        self.cluster.running().filter(|host| !self.paused.contains(host)).collect()
     }
 
-    /// A daemon that has ended by itself, if there is one.
+    fn is_running(&self, host: usize) -> bool {
+        self.cluster.running().any(|running| running == host)
+    }
+
     pub(super) fn crashed(&mut self) -> Option<String> {
-        let all = self.processes.iter_mut().enumerate();
-        let mut ended = all.filter_map(|(host, process)| Some((host, process.as_mut()?.ended()?)));
-        ended.next().map(|(host, status)| format!("torusd-{} ended by itself: {status}", host + 1))
+        self.cluster.crashed()
+    }
+
+    /// Starts a daemon with the data that it has. Any of the others can be its way into the group.
+    #[track_caller]
+    fn start(&mut self, host: usize) {
+        self.cluster.restart_with(host, &["--join", &self.addresses.join(",")]);
     }
 
     pub(super) fn kill9(&mut self, host: usize) {
         self.resume(host);
-        if let Some(mut process) = self.processes[host].take() {
-            process.kill9();
+        if self.is_running(host) {
+            self.cluster.kill9(host);
         }
     }
 
     pub(super) fn pause(&mut self, host: usize) {
-        if let Some(process) = &self.processes[host] {
-            process.pause();
+        if self.is_running(host) {
+            self.cluster.pause(host);
             self.paused.insert(host);
         }
     }
 
     pub(super) fn resume(&mut self, host: usize) {
-        if let Some(process) = self.processes[host].as_ref().filter(|_| self.paused.remove(&host)) {
-            process.resume();
+        if self.paused.remove(&host) {
+            self.cluster.resume(host);
         }
     }
 
     /// Delays every sync of a daemon by `delay`.
     #[track_caller]
     pub(super) fn slow_disk(&mut self, host: usize, delay: Duration) {
-        let Some(process) = &self.processes[host] else { return };
+        if !self.is_running(host) {
+            return;
+        }
         let count = self.tracers.len();
-        let trace = self.folder.path().join(format!("syncs-{}-{count}.trace", host + 1));
+        let trace = self.cluster.folder().join(format!("syncs-{}-{count}.trace", host + 1));
         let mut command = Command::new(tool("strace"));
         let inject = format!("inject=fsync,fdatasync:delay_enter={}", delay.as_micros());
         command.args(["-f", "-q", "-e", "trace=fsync,fdatasync", "-e", &inject, "-o"]).arg(&trace);
-        command.args(["-p", &process.id().to_string()]);
-        let log = self.folder.path().join("strace.log");
+        command.args(["-p", &self.cluster.pid(host).to_string()]);
+        let log = self.cluster.folder().join("strace.log");
         self.tracers.push((Process::start("strace", &mut command, &log), trace));
     }
 
@@ -166,7 +151,7 @@ impl Group {
         }
         let delayed = self.fast_disks();
         for host in 0..DAEMONS {
-            if self.processes[host].is_none() {
+            if !self.is_running(host) {
                 self.start(host);
             }
         }
@@ -180,7 +165,7 @@ impl Group {
         let node = known.ok_or("it is not a member")?.node;
         self.remove(node)?;
         self.kill9(host);
-        fs::remove_dir_all(self.data_dir(host)).map_err(|err| err.to_string())?;
+        fs::remove_dir_all(self.cluster.data_dir(host)).map_err(|err| err.to_string())?;
         self.start(host);
         Ok(())
     }
@@ -234,7 +219,7 @@ impl Group {
 
     /// Whether a daemon has a snapshot of the metadata.
     pub(super) fn has_snapshot(&self, host: usize) -> bool {
-        let mut folders = vec![self.data_dir(host).join("metadata")];
+        let mut folders = vec![self.cluster.data_dir(host).join("metadata")];
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
                 if entry.path().extension().is_some_and(|extension| extension == "snapshot") {
@@ -245,9 +230,5 @@ impl Group {
             }
         }
         false
-    }
-
-    fn data_dir(&self, host: usize) -> PathBuf {
-        self.folder.path().join(format!("torusd-{}", host + 1))
     }
 }

@@ -61,13 +61,6 @@ impl Network {
         format!("{}.{}", self.subnet, host + 1)
     }
 
-    /// A command that runs `program` on this host.
-    pub(super) fn command(&self, host: usize, program: &std::path::Path) -> Command {
-        let mut command = Command::new(tool("ip"));
-        command.args(["netns", "exec", &self.space(host)]).arg(program);
-        command
-    }
-
     /// Drops all packets from `others` to `host` from now on.
     pub(super) fn block_from(&self, host: usize, others: &[usize]) -> Result<(), String> {
         let mut rules = String::from("flush chain ip soak from\n");
@@ -98,7 +91,8 @@ impl Network {
     }
 
     fn nft(&self, host: usize, arguments: &[&str], input: &str) -> Result<Output, String> {
-        let mut command = self.command(host, &tool("nft"));
+        let mut command = Command::new(tool("ip"));
+        command.args(["netns", "exec", &self.space(host)]).arg(tool("nft"));
         output(command.args(arguments), input)
     }
 
@@ -106,7 +100,7 @@ impl Network {
         format!("{}b", self.name)
     }
 
-    fn space(&self, host: usize) -> String {
+    pub(super) fn space(&self, host: usize) -> String {
         format!("{}n{host}", self.name)
     }
 }
