@@ -8,8 +8,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::LocalBoxFuture;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, sleep};
-use torus_base::{Pace, Pacer};
+use tokio::time::Instant;
+use torus_base::{Pace, Pacer, retry};
 use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata_core::{
     Classes, Command, FeatureLevel, Feed, GlobalMetadata, Incident, MetadataService, Queries,
@@ -308,14 +308,9 @@ impl Agent {
         self.edit(self.owner_edits(ids, VolumeEdit::Claim(name.to_owned(), Some(owner))).await?)
             .await?;
         let (volumes, began) = (self.volumes(ids).await?, Instant::now());
-        loop {
-            match self.host.snapshot(&volumes, name, created_ms).await {
-                Err(_) if ids.len() > 1 && began.elapsed() < GROUP_PATIENCE => {
-                    sleep(GROUP_PATIENCE / 8).await
-                }
-                taken => return taken.map_err(Error::Snapshot),
-            }
-        }
+        let take = || self.host.snapshot(&volumes, name, created_ms);
+        let may_repeat = |_: &_| ids.len() > 1 && began.elapsed() < GROUP_PATIENCE;
+        retry(GROUP_PATIENCE / 8, take, may_repeat).await.map_err(Error::Snapshot)
     }
 
     /// Deletes snapshots. One that is protected, cloned or being read stays until the next time. One that only deleted

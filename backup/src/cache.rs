@@ -1,9 +1,11 @@
-//! Keeps the values that were used last. Who asks for one that is being loaded waits for it.
+//! Keeps the values that were used last. A caller that asks for one that is being loaded waits for it.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::hash::Hash;
+use std::num::NonZeroUsize;
 use std::rc::Rc;
 
+use lru::LruCache;
 use tokio::sync::OnceCell;
 
 use crate::error::Result;
@@ -11,31 +13,21 @@ use crate::error::Result;
 type Slot<V> = Rc<OnceCell<Rc<V>>>;
 
 pub(crate) struct Cache<K, V> {
-    capacity: usize,
-    /// The newest first.
-    slots: RefCell<VecDeque<(K, Slot<V>)>>,
+    slots: RefCell<LruCache<K, Slot<V>>>,
 }
 
-impl<K: PartialEq, V> Cache<K, V> {
+impl<K: Eq + Hash, V> Cache<K, V> {
     pub(crate) fn new(capacity: usize) -> Self {
-        Self { capacity, slots: RefCell::default() }
+        let capacity = NonZeroUsize::new(capacity).unwrap_or(NonZeroUsize::MIN);
+        Self { slots: RefCell::new(LruCache::new(capacity)) }
     }
 
     pub(crate) async fn get(&self, key: K, load: impl Future<Output = Result<V>>) -> Result<Rc<V>> {
-        self.slot(key).get_or_try_init(async || load.await.map(Rc::new)).await.cloned()
+        let slot = Rc::clone(self.slots.borrow_mut().get_or_insert(key, Slot::default));
+        slot.get_or_try_init(async || load.await.map(Rc::new)).await.cloned()
     }
 
     pub(crate) fn clear(&self) {
         self.slots.borrow_mut().clear();
-    }
-
-    fn slot(&self, key: K) -> Slot<V> {
-        let mut slots = self.slots.borrow_mut();
-        let found =
-            slots.iter().position(|(other, _)| *other == key).and_then(|at| slots.remove(at));
-        let slot = found.map_or_else(Slot::default, |(_, slot)| slot);
-        slots.push_front((key, Rc::clone(&slot)));
-        slots.truncate(self.capacity);
-        slot
     }
 }

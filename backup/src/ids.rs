@@ -5,7 +5,7 @@ use minicbor::{Decode, Encode};
 use crate::world::random_uuid;
 
 /// An object that never changes, in the folder of its series.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Encode, Decode)]
 pub struct ObjectId {
     /// The backup that has added it. So a later backup never writes a name that is about to be deleted.
     #[n(0)]

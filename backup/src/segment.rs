@@ -37,7 +37,7 @@ pub(crate) struct Segment {
     pub(crate) zeros: Vec<Range<u64>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub(crate) struct Pack {
     #[n(0)]
     pub(crate) id: ObjectId,

@@ -3,16 +3,20 @@
 
 mod chain;
 mod checks;
+mod crc;
 mod durable;
 mod pace;
 mod panics;
+mod poll;
 mod retry;
 mod worker;
 
 pub use chain::{causes, chain};
 pub use checks::{are_checks_enabled, enable_checks};
+pub use crc::CrcWriter;
 pub use durable::{replace_dir, sync_parent};
 pub use pace::{Pace, Pacer, RateLimit};
 pub use panics::{OnPanic, Panic, catch_panic};
+pub use poll::{poll, poll_until, poll_while};
 pub use retry::{Backoff, retry, until_ok};
 pub use worker::{Run, Setback, Worker, WorkerHandle, WorkerStatus, Workers};

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use torus_base::poll;
 use torus_dial::Authority;
 use torus_metadata::AuthorityId;
 
@@ -127,16 +128,16 @@ async fn wait_for_renewals(
     let (stop, began) = (observer.stop()?, now());
     observer.step("waiting for new credentials".to_owned());
     let waiting = async {
-        loop {
+        poll(PAUSE, async || {
             let mut obstacle = if force { None } else { unrenewed(cluster, authority).await? };
             if obstacle.is_none() {
                 // A file that was copied has to be renewed in each place.
                 obstacle = outdated(peers, began.elapsed() >= QUIET).await?;
             }
             match obstacle {
-                None => return Ok(()),
+                None => return Ok(Some(())),
                 Some(why) if began.elapsed() < limit => observer.step(format!("waiting: {why}")),
-                Some(_) if force => return Ok(()),
+                Some(_) if force => return Ok(Some(())),
                 Some(why) => {
                     return Err(Failure::new(
                         Code::TimedOut,
@@ -149,8 +150,9 @@ async fn wait_for_renewals(
                     ));
                 }
             }
-            tokio::time::sleep(PAUSE).await;
-        }
+            Ok(None)
+        })
+        .await
     };
     let interrupted =
         || Failure::new(Code::Interrupted, "interrupted; the old key is still accepted");

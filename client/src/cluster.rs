@@ -12,8 +12,8 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::net::lookup_host;
 use tokio::sync::OnceCell;
-use tokio::time::{Instant, sleep, timeout};
-use torus_base::chain;
+use tokio::time::{Instant, timeout};
+use torus_base::{chain, poll_until};
 use torus_blockstore::VolumeId;
 use torus_dial::Dial;
 use torus_metadata::{
@@ -405,16 +405,9 @@ pub fn unresolved(address: &str) -> String {
 /// Calls `attempt` until it returns a value or `limit` is over.
 pub async fn wait_for<T>(
     limit: Duration,
-    mut attempt: impl AsyncFnMut() -> Result<Option<T>, Failure>,
+    attempt: impl AsyncFnMut() -> Result<Option<T>, Failure>,
 ) -> Result<Option<T>, Failure> {
-    let begin = now();
-    loop {
-        let result = attempt().await?;
-        if result.is_some() || begin.elapsed() >= limit {
-            return Ok(result);
-        }
-        sleep(PAUSE).await;
-    }
+    poll_until(PAUSE, limit, attempt).await
 }
 
 pub fn now() -> Instant {

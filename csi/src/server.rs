@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::net::UnixListener;
-use tokio::time::sleep;
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use torus_base::until_ok;
 use torus_client::Failure;
 use torus_client::cluster::Cluster;
 use torus_metadata::FeatureLevel;
@@ -121,10 +121,10 @@ async fn announce(file: Option<&Path>, cluster: &Cluster, plugin: &Plugin) -> Re
     if file.exists() {
         fs::remove_file(file)?;
     }
-    while let Err(failure) = cluster.require(FeatureLevel::CSI).await {
-        tracing::error!(error = failure.line(), "not ready: check the peers and the credentials");
-        sleep(RETRY).await;
-    }
+    let report = |failure: Failure| {
+        tracing::error!(error = failure.line(), "not ready: check the peers and the credentials")
+    };
+    until_ok(RETRY, || cluster.require(FeatureLevel::CSI), report).await;
     plugin.registered.cancelled().await;
     Ok(fs::write(file, "")?)
 }

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use torus_base::{retry, until_ok};
+use torus_base::{poll, retry, until_ok};
 use torus_blockstore::{DataFile, PeerIdentity};
 use torus_client::address::Address;
 use torus_client::clock::{now_ms, utc};
@@ -192,7 +192,7 @@ fn token_in(file: &Path, text: &str) -> Result<JoinToken, Failure> {
 async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure> {
     let request = Request::Join { secret: token.secret };
     let mut last = String::new();
-    loop {
+    poll(RETRY, async || {
         for address in addresses {
             let why = match request::ask_as_stranger(
                 address.as_str(),
@@ -201,7 +201,7 @@ async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure
             )
             .await
             {
-                Ok(Answer::Granted(key)) => return Ok(key),
+                Ok(Answer::Granted(key)) => return Ok(Some(key)),
                 Ok(Answer::Refused(why)) => {
                     return Err(Failure::new(
                         Code::Forbidden,
@@ -221,8 +221,8 @@ async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure
                 last = why;
             }
         }
-        tokio::time::sleep(RETRY).await;
-    }
+        Ok(None)
+}).await
 }
 
 /// Decides who may connect, and who gets credentials.

@@ -15,6 +15,7 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use torus_backup::{Agent, Answer, Host, Order, Tables};
+use torus_base::poll_while;
 use torus_blockstore::PeerId;
 use torus_client::address::Address;
 use torus_client::clock::now_ms;
@@ -119,9 +120,7 @@ async fn tend_states(
 }
 
 async fn reach_level(observer: Option<&Observer>, level: FeatureLevel) {
-    while observer.is_some_and(|it| it.level() < level) {
-        tokio::time::sleep(LEVEL_INTERVAL).await;
-    }
+    poll_while(LEVEL_INTERVAL, || observer.is_some_and(|it| it.level() < level)).await;
 }
 
 struct Daemon {

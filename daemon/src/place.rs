@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
-use torus_base::chain;
+use tokio::time::{Instant, timeout};
+use torus_base::{chain, poll};
 use torus_client::address::Address;
 use torus_metadata::{AdminClient, AdminError, GroupMember, GroupStatus, NodeId};
 use torus_raft::{RaftNode, Response, SnapshotWriter, StateMachine};
@@ -168,12 +168,12 @@ impl Place {
             return Ok(());
         };
         let mut taken_since = None;
-        loop {
+        poll(SETTLE_INTERVAL, async || {
             if let Some(GroupStatus { node: witness, members, .. }) = self.newest_status(own).await
             {
                 let is_here = |member: &&GroupMember| member.address == self.address.as_str();
                 match members.iter().find(is_here).map(|member| member.node) {
-                    Some(node) if node == own.node => return Ok(()),
+                    Some(node) if node == own.node => return Ok(Some(())),
                     // What only this member knows may be outdated.
                     _ if witness == own.node => {}
                     _ if members.iter().all(|member| member.node != own.node) => {
@@ -189,8 +189,9 @@ impl Place {
                     _ => {}
                 }
             }
-            sleep(SETTLE_INTERVAL).await;
-        }
+            Ok(None)
+        })
+        .await
     }
 
     /// The status of the member that has applied most, and preferably not of this one.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use torus_base::poll;
 use torus_blockstore::{DiskClass, PeerId};
 use torus_client::Failure;
 use torus_client::weights::weigh;
@@ -98,14 +99,15 @@ impl PeerOptions {
 async fn answered<T>(
     mut call: impl AsyncFnMut() -> Result<T, MetadataError>,
 ) -> Result<T, Refusal> {
-    loop {
+    poll(RETRY, async || {
         match call().await {
-            Ok(answer) => return Ok(answer),
+            Ok(answer) => return Ok(Some(answer)),
             Err(MetadataError::Refused(refusal)) => return Err(refusal),
             Err(error) => tracing::info!(%error, "waiting for the metadata service"),
         }
-        tokio::time::sleep(RETRY).await;
-    }
+        Ok(None)
+    })
+    .await
 }
 
 /// Adds this peer to the ring, unless it is already a member.

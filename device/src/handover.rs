@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
+use torus_base::until_ok;
 use torus_blockstore::VolumeId;
 use torus_metadata_core::{Command, Error, Followed, View, Volume};
 use torus_volume::SnapshotHook;
@@ -48,13 +49,9 @@ pub(crate) async fn ask(view: &View, id: VolumeId) -> Result<(), Error> {
 }
 
 async fn once(view: &View, id: VolumeId, is_so: impl Fn(&Volume) -> bool) {
-    loop {
-        // The view alone might still show the lock of the former holder.
-        match view.follow(id).await {
-            Ok(mut followed) => return until(&mut followed, is_so).await,
-            Err(_) => sleep(PATIENCE).await,
-        }
-    }
+    // The view alone might still show the lock of the former holder.
+    let mut followed = until_ok(PATIENCE, || view.follow(id), drop).await;
+    until(&mut followed, is_so).await;
 }
 
 async fn until(followed: &mut Followed, is_so: impl Fn(&Volume) -> bool) {

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use torus_base::chain;
+use torus_base::{chain, poll_while};
 use torus_blockstore::Epoch;
 use torus_metadata_core::name::{SnapshotName, Source};
 use torus_metadata_core::{Error as MetadataError, FeatureLevel, Followed, Meter, Queries};
@@ -362,9 +362,7 @@ async fn keep(
             handover::wanted(view, volume.id()).await;
             state.send_replace(Holding::HandedOver(volume.epoch()));
             // Each request in flight has a reference.
-            while Arc::strong_count(&volume) > 1 {
-                sleep(DRAIN_INTERVAL).await;
-            }
+            poll_while(DRAIN_INTERVAL, || Arc::strong_count(&volume) > 1).await;
         };
         // Closing also frees the journal of a volume that has failed.
         let closed = tokio::select! {

@@ -20,7 +20,8 @@ use clap::{Args, ValueEnum};
 use futures::future::LocalBoxFuture;
 use sd_notify::NotifyState;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
+use torus_base::poll;
 use torus_client::Failure;
 use torus_client::clock::duration;
 use torus_client::name::Source;
@@ -186,20 +187,21 @@ async fn attach(
 /// until nobody uses it: file systems write what they have cached.
 async fn detach_unless_in_use(device: &Device) -> Result<bool, Failure> {
     let start = Instant::now();
-    loop {
+    poll(IN_USE_INTERVAL, async || {
         match kernel::detach(device, false).await {
-            Ok(()) => return Ok(true),
+            Ok(()) => return Ok(Some(true)),
             Err(KernelError::InUse { .. }) => {}
             Err(error) => return Err(error.into()),
         }
         match shutdown::state().await {
-            Shutdown::No => return Ok(false),
+            Shutdown::No => return Ok(Some(false)),
             Shutdown::Running => unmount(device).await,
-            Shutdown::Unknown if start.elapsed() > SYSTEMD_TIMEOUT => return Ok(false),
+            Shutdown::Unknown if start.elapsed() > SYSTEMD_TIMEOUT => return Ok(Some(false)),
             Shutdown::Unknown => {}
         }
-        sleep(IN_USE_INTERVAL).await;
-    }
+        Ok(None)
+    })
+    .await
 }
 
 /// Unmounts what systemd leaves to us.

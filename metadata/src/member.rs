@@ -49,6 +49,7 @@ pub use observer::Observer;
 pub use recovery::{OfflineMember, RecoverError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
+use torus_base::poll_while;
 use torus_blockstore::PeerId;
 use torus_dial::{Dial, Socket};
 use torus_raft::RaftNode;
@@ -347,15 +348,11 @@ async fn open_node(core: &Core) -> Result<Option<(RaftNode, Option<Incident>)>, 
 /// The address of `node` in the group's membership, if it differs from `address`. A node that never
 /// became a member, because its start was interrupted, has none.
 async fn changed_address(node: &RaftNode, address: &str) -> Option<String> {
-    let end = Instant::now() + MEMBERSHIP_TIMEOUT;
-    loop {
+    let own = || {
         let status = node.status();
-        if let Some(known) = status.members.into_iter().find(|member| member.node == status.node) {
-            return (known.address != address).then_some(known.address);
-        }
-        if Instant::now() > end {
-            return None;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+        status.members.into_iter().find(|member| member.node == status.node)
+    };
+    let known = poll_while(Duration::from_millis(5), || own().is_none());
+    tokio::time::timeout(MEMBERSHIP_TIMEOUT, known).await.ok()?;
+    own().map(|known| known.address).filter(|known| known != address)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_base::{Run, Setback, Worker};
+use torus_base::{Run, Setback, Worker, poll_while};
 use torus_blockstore::{DiskClass, PeerId, VolumeId};
 use torus_distributor::Keeper;
 use torus_metadata_core::{Command, FeatureLevel, Known, Queries, View, Volume};
@@ -46,9 +46,7 @@ impl Worker for Cooler {
     async fn wait(&mut self) {
         let rest = Duration::from_micros(REST_MICROS * self.keeper.store().stored_blocks());
         sleep(rest.max(INTERVAL)).await;
-        while self.due(&self.view.read()).is_none() {
-            sleep(INTERVAL).await;
-        }
+        poll_while(INTERVAL, || self.due(&self.view.read()).is_none()).await;
     }
 
     async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
-use torus_base::{Run, Setback, Worker};
+use torus_base::{Run, Setback, Worker, poll_while};
 use torus_distributor::{Keeper, StoreWork};
 use torus_metadata_core::{FeatureLevel, MetadataService, Queries};
 
@@ -46,9 +46,10 @@ impl Worker for Packer {
         let began = Instant::now();
         sleep(INTERVAL).await;
         let enough = || if self.keeper.usage().is_nearly_full() { BATCH_WHEN_FULL } else { BATCH };
-        while self.keeper.store().short_blocks() < enough() && began.elapsed() < PATIENCE {
-            sleep(INTERVAL).await;
-        }
+        poll_while(INTERVAL, || {
+            self.keeper.store().short_blocks() < enough() && began.elapsed() < PATIENCE
+        })
+        .await;
     }
 
     async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use torus_backup::{Answer, Choice, Order, StoreSettings};
+use torus_base::poll;
 use torus_metadata::{FeatureLevel, Presence, Queries};
 
 use super::location::{Location, StoreAccess, check_s3, trimmed};
@@ -177,17 +178,18 @@ pub async fn settings(cluster: &Cluster, name: &str) -> Result<StoreSettings, Fa
 pub async fn failures(cluster: &Cluster, name: &str) -> Result<Vec<String>, Failure> {
     let (end, is_checked) =
         (Instant::now() + CHECK_TIMEOUT, cluster.check_level(CHECKS).await?.is_ok());
-    loop {
+    poll(POLL, async || {
         let (store, peers) = (settings(cluster, name).await?, cluster.query(Queries::peers).await?);
         let mut present = peers.iter().filter(|peer| matches!(peer.presence, Presence::Present(_)));
         if !is_checked
             || present.all(|peer| store.checks.contains_key(&peer.id))
             || Instant::now() > end
         {
-            return Ok(store.failures().cloned().collect());
+            return Ok(Some(store.failures().cloned().collect()));
         }
-        sleep(POLL).await;
-    }
+        Ok(None)
+    })
+    .await
 }
 
 /// The backups stay in the store. Returns its name.

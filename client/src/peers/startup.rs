@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use torus_base::poll;
 use torus_metadata::Peer;
 
 use super::probe::statuses;
@@ -29,23 +29,24 @@ pub struct Gathered {
 /// Waits for the peers that are starting, and a little longer while there are fewer than `wanted`.
 pub async fn gather(cluster: &Cluster, wanted: u32) -> Result<Gathered, Failure> {
     let begin = now();
-    loop {
+    poll(PAUSE, async || {
         let metadata = Metadata::read(cluster).await?;
         let statuses = statuses(&metadata).await;
         let answers = |peer: &Peer| matches!(statuses.get(&peer.id), Some(Ok(_)));
         let storing = metadata.peers.iter().filter(|peer| peer.stores_blocks()).cloned();
         let (up, silent): (Vec<Peer>, Vec<Peer>) = storing.partition(answers);
         let is_starting = metadata.daemons().iter().any(|daemon| daemon.uuid.is_none());
-        let patience = match up.len() {
+        let limit = match up.len() {
             0 => START_TIMEOUT,
             _ if is_starting => START_TIMEOUT,
             _ if !silent.is_empty() => SILENT_TIMEOUT,
             up if up < wanted as usize => GRACE,
             _ => Duration::ZERO,
         };
-        if begin.elapsed() >= patience {
-            return Ok(Gathered { metadata, up, silent });
+        if begin.elapsed() >= limit {
+            return Ok(Some(Gathered { metadata, up, silent }));
         }
-        sleep(PAUSE).await;
-    }
+        Ok(None)
+    })
+    .await
 }

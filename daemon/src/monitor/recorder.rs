@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use torus_backup::Tables;
-use torus_base::{Run, Setback, Worker};
+use torus_base::{Run, Setback, Worker, poll_while};
 use torus_client::clock::{now_ms, utc};
 use torus_client::status::trends::Room;
 use torus_client::text::count;
@@ -89,12 +89,12 @@ impl Worker for Recorder<'_> {
             // The allocator would keep what the copies of so many volumes have taken.
             torus_host::heap::trim();
         }
-        while began.elapsed() < INTERVAL * intervals
-            && self.seen == Some(self.situation())
-            && self.monitor.cut_off_ms.lock().is_none()
-        {
-            sleep(TICK).await;
-        }
+        poll_while(TICK, || {
+            began.elapsed() < INTERVAL * intervals
+                && self.seen == Some(self.situation())
+                && self.monitor.cut_off_ms.lock().is_none()
+        })
+        .await;
     }
 
     async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {

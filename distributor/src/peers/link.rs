@@ -12,7 +12,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use torus_base::Backoff;
+use torus_base::{Backoff, until_ok};
 use torus_blockstore::PeerId;
 
 use super::connection::{Connection, LinkError, Reply, Route, Target, fail};
@@ -200,9 +200,7 @@ impl Connector {
         tracing::warn!(%peer, address, through = third.address, "reaching a peer by a detour");
         self.set_up(&connection);
         let mended = async {
-            while self.connect(address, peer, Route::Direct).await.is_err() {
-                tokio::time::sleep(DETOUR_CHECK).await;
-            }
+            until_ok(DETOUR_CHECK, || self.connect(address, peer, Route::Direct), drop).await;
         };
         tokio::select! {
             error = connection.run(reader) => Some(error),

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use torus_base::poll_until;
 use torus_blockstore::VolumeId;
 use torus_client::Failure;
 use torus_client::name::{SnapshotName, Source};
@@ -77,23 +77,20 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// Waits up to `patience` for a process that is about to end.
-    pub(super) async fn take(source: &Source, patience: Duration) -> Result<Self, Failure> {
+    /// Waits up to `limit` for a process that is about to end.
+    pub(super) async fn take(source: &Source, limit: Duration) -> Result<Self, Failure> {
         let path = path(source);
         fs::create_dir_all(path.parent().unwrap_or(Path::new(FOLDER)))?;
         let mut file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
-        let end = Instant::now() + patience;
-        loop {
-            match file.try_lock() {
-                Ok(()) => break,
-                Err(TryLockError::Error(error)) => return Err(error.into()),
-                Err(TryLockError::WouldBlock) if Instant::now() < end => sleep(POLL_INTERVAL).await,
-                Err(TryLockError::WouldBlock) => {
-                    let process = read(&mut file)?.process;
-                    return Err(Served { name: source.to_string(), process }.into());
-                }
-            }
+        let locked = poll_until(POLL_INTERVAL, limit, async || match file.try_lock() {
+            Ok(()) => Ok(Some(())),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        });
+        if locked.await?.is_none() {
+            let process = read(&mut file)?.process;
+            return Err(Served { name: source.to_string(), process }.into());
         }
         let record = read(&mut file)?;
         Ok(Self { file, record })

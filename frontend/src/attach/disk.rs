@@ -9,6 +9,7 @@ use nix::sys::socket::{Shutdown, shutdown};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use torus_base::poll_while;
 use torus_client::Failure;
 use torus_client::name::Source;
 use torus_nbd::kernel::{self, AttachOptions, Device, KernelError};
@@ -207,9 +208,7 @@ impl Disk {
         // The kernel sends requests again that have no reply, but not at once. Most programs wait for one
         // request before they make the next, so there is soon a moment without any.
         let idle = async {
-            while matches!(device.is_idle(), Ok(false)) {
-                sleep(IDLE_INTERVAL).await;
-            }
+            poll_while(IDLE_INTERVAL, || matches!(device.is_idle(), Ok(false))).await;
         };
         // Under full load there is none.
         let _ = timeout(IDLE_TIMEOUT, idle).await;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use nix::unistd::Uid;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, UnixListener, UnixStream};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
+use torus_base::{poll_while, until_ok};
 use torus_client::Failure;
 use torus_nbd::Parked;
 use tracing::{error, info, warn};
@@ -80,17 +81,13 @@ async fn send(mut server: UnixStream, parked: &[Parked]) -> io::Result<()> {
 }
 
 async fn all_closed(parked: &[Parked]) {
-    while !parked.iter().all(Parked::is_closed) {
-        sleep(INTERVAL).await;
-    }
+    poll_while(INTERVAL, || !parked.iter().all(Parked::is_closed)).await;
 }
 
 /// Ends when a server greets a new client at the address of this connection. One that keeps connections fetches them before
 /// that. Connecting also makes systemd start a service that was only stopped, as a client would that connects again.
 async fn greeting(socket: &OwnedFd) {
-    while await_greeting(socket).await.is_err() {
-        sleep(INTERVAL).await;
-    }
+    until_ok(INTERVAL, || await_greeting(socket), drop).await;
 }
 
 async fn await_greeting(socket: &OwnedFd) -> io::Result<u8> {

@@ -320,6 +320,11 @@ impl State {
         self.volumes.get(&id)
     }
 
+    /// Whether a leader has set the floor from which epochs and INode indexes are assigned.
+    pub fn has_floor(&self) -> bool {
+        self.floor.is_some()
+    }
+
     /// Allows the commands of a feature level. The level never falls.
     pub fn raise_level(&mut self, level: FeatureLevel) {
         self.level = self.level.max(level);

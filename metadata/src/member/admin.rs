@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response as Reply, Status, Streaming};
-use torus_base::chain;
+use torus_base::{chain, poll_while};
 use torus_blockstore::PeerId;
 use torus_raft::RaftNode;
 
@@ -111,12 +111,13 @@ impl Admin {
     /// would be the end of the group.
     async fn wait_for_voters(&self, members: usize) {
         let voters_ready = async {
-            while let Some(status) = self.0.node().map(|node| node.status()) {
-                if status.members.len() >= members && group::are_voters_settled(&self.0, &status) {
-                    break;
-                }
-                tokio::time::sleep(CHECK_INTERVAL).await;
-            }
+            let is_ready = |status: &torus_raft::Status| {
+                status.members.len() >= members && group::are_voters_settled(&self.0, status)
+            };
+            poll_while(CHECK_INTERVAL, || {
+                self.0.node().is_some_and(|node| !is_ready(&node.status()))
+            })
+            .await;
         };
         // A timeout is not an error: the status shows who is not a voter.
         drop(tokio::time::timeout(INIT_TIMEOUT, voters_ready).await);

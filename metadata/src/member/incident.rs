@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::time::Duration;
+use torus_base::retry;
 
 use super::core::Core;
 use crate::model::{Command, Incident};
@@ -21,11 +22,7 @@ pub(super) fn note(core: &Core, kind: &str, message: String) -> Incident {
 /// Records the incident, as soon as the member can reach the leader.
 pub(super) async fn report(core: Arc<Core>, incident: Incident) {
     let client = core.client();
-    loop {
-        match client.execute(Command::RecordIncident(incident.clone())).await {
-            // A cluster of an early level has no incidents.
-            Ok(_) | Err(Error::Refused(_)) => return,
-            Err(_) => tokio::time::sleep(RETRY).await,
-        }
-    }
+    let record = || client.execute(Command::RecordIncident(incident.clone()));
+    // A cluster of an early level refuses it, as it has no incidents.
+    drop(retry(RETRY, record, |error| !matches!(error, Error::Refused(_))).await);
 }

@@ -14,6 +14,7 @@ use prost::Message;
 use tokio::sync::{SetOnce, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use torus_base::poll_while;
 
 use super::database::{
     COMMITTED, DIVERGED, Database, LANDMARKS, LOST, PURGED, VOTE, log_id, message,
@@ -228,9 +229,7 @@ impl LogStore {
     pub(crate) fn write_committed_periodically(&self) -> JoinHandle<()> {
         let this = self.clone();
         tokio::spawn(async move {
-            while this.write_committed().is_ok() {
-                tokio::time::sleep(COMMITTED_INTERVAL).await;
-            }
+            poll_while(COMMITTED_INTERVAL, || this.write_committed().is_ok()).await;
         })
     }
 

@@ -5,6 +5,7 @@ use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 
 use prost::Message;
+use torus_base::CrcWriter;
 
 use crate::config::SnapshotMeta;
 use crate::error::SnapshotError;
@@ -41,13 +42,13 @@ pub(super) fn write(
     .encode_to_vec();
     let header_len = u32::try_from(header.len()).map_err(io::Error::other)?;
     let inner = BufWriter::with_capacity(BUFFER, file);
-    let mut out = Summed { inner, sum: crc32fast::Hasher::new() };
+    let mut out = CrcWriter::new(inner);
     out.write_all(&MAGIC)?;
     out.write_all(&VERSION.to_le_bytes())?;
     out.write_all(&header_len.to_le_bytes())?;
     out.write_all(&header)?;
     body(&mut out)?;
-    let sum = out.sum.finalize();
+    let sum = out.crc.finalize();
     out.inner.write_all(&sum.to_le_bytes())?;
     out.inner.flush()
 }
@@ -91,10 +92,10 @@ fn open(file: &File) -> Result<(Vec<u8>, impl Read + '_), SnapshotError> {
 fn check(file: &File) -> Result<(), SnapshotError> {
     let size = file.metadata().map_err(read_error)?.len();
     let mut reader = from_start(file)?;
-    let mut out = Summed { inner: io::sink(), sum: crc32fast::Hasher::new() };
+    let mut out = CrcWriter::new(io::sink());
     let mut summed = reader.by_ref().take(size.saturating_sub(CRC_LEN));
     io::copy(&mut summed, &mut out).map_err(read_error)?;
-    let (expected, found) = (u32::from_le_bytes(read_array(&mut reader)?), out.sum.finalize());
+    let (expected, found) = (u32::from_le_bytes(read_array(&mut reader)?), out.crc.finalize());
     if found == expected { Ok(()) } else { Err(SnapshotError::Checksum { found, expected }) }
 }
 
@@ -112,24 +113,6 @@ fn read_array<const N: usize>(reader: &mut impl Read) -> Result<[u8; N], Snapsho
     let mut bytes = [0; N];
     reader.read_exact(&mut bytes).map_err(read_error)?;
     Ok(bytes)
-}
-
-/// Computes the checksum of the data that passes through.
-struct Summed<W> {
-    inner: W,
-    sum: crc32fast::Hasher,
-}
-
-impl<W: Write> Write for Summed<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.inner.write(bytes)?;
-        self.sum.update(&bytes[..written]);
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
-    }
 }
 
 /// A temporary file. It is removed on drop, unless it has become a snapshot.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use torus_base::retry;
 use torus_blockstore::{BlockRef, ByteRange, PoolError};
 use torus_metadata_core::{Clock, Snapshot};
 
@@ -107,16 +108,14 @@ impl<'a> Segment<'a> {
 
     /// Reads the records and the bytes of a block. Retries if no peer has it, as it may be moving between two peers.
     pub(super) async fn read(&self, at: usize) -> Result<(Vec<Header>, Bytes), Error> {
-        let ((block, length), mut misses) = (self.blocks[at], 0);
-        loop {
-            match try_read_whole(self.cluster, block, length).await {
-                Err(PoolError::NoSuchBlock { .. } | PoolError::Damaged { .. })
-                    if misses < MAX_MISSES => {}
-                read => return read.map_err(|source| Error::Read { block, source }),
-            }
-            misses += 1;
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+        let (block, length) = self.blocks[at];
+        let mut misses = 0..MAX_MISSES;
+        let may_repeat = |error: &PoolError| {
+            matches!(error, PoolError::NoSuchBlock { .. } | PoolError::Damaged { .. })
+                && misses.next().is_some()
+        };
+        let read = retry(RETRY_DELAY, || try_read_whole(self.cluster, block, length), may_repeat);
+        read.await.map_err(|source| Error::Read { block, source })
     }
 
     async fn cached_start(&mut self, at: usize) -> Result<ClockRecord, Error> {

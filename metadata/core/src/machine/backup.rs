@@ -12,6 +12,7 @@
 use std::io::{self, Write};
 
 use minicbor::{Decode, Encode};
+use torus_base::CrcWriter;
 use uuid::Uuid;
 
 use crate::machine::Machine;
@@ -59,7 +60,7 @@ impl Backup {
     pub const SIZE_MAX: u64 = BACKUP_MAX as u64;
 
     pub fn write(info: BackupInfo, image: &Image, to: &mut dyn Write) -> io::Result<()> {
-        let mut to = Summed { inner: to, crc: crc32fast::Hasher::new() };
+        let mut to = CrcWriter::new(to);
         to.write_all(MAGIC)?;
         to.write_all(&VERSION.to_le_bytes())?;
         to.write_all(&crate::codec::encode(&info))?;
@@ -138,23 +139,5 @@ pub enum BackupError {
 impl From<ImageError> for BackupError {
     fn from(error: ImageError) -> Self {
         Self::State(Box::new(error))
-    }
-}
-
-/// Computes the checksum of the data that passes through.
-struct Summed<'a> {
-    inner: &'a mut dyn Write,
-    crc: crc32fast::Hasher,
-}
-
-impl Write for Summed<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.inner.write(bytes)?;
-        self.crc.update(&bytes[..written]);
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
     }
 }

@@ -132,8 +132,8 @@ async fn the_leader_that_raises_the_level_sets_the_floor() {
     old.client().execute(create("v")).await.unwrap();
     let (number, address, dir) = old.kill().await;
     let new = Daemon::start_on(number, &address, dir, Vec::new()).await;
-    let floor = async || new.member.core.replica.read().state.floor;
-    wait_until("the floor", floor, Option::is_some).await;
+    let floor = async || new.member.core.replica.read().state.has_floor();
+    wait_until("the floor", floor, |has_floor| *has_floor).await;
     new.kill().await;
 }
 
