@@ -15,7 +15,7 @@ use torus_metadata::{FeatureLevel, Privilege};
 
 use crate::call::Call;
 use crate::reply::Reply;
-use crate::task::{Sequel, Task, finish};
+use crate::task::{Continuation, Task, finish};
 
 pub(crate) struct Input {
     /// Those of the path and of the query.
@@ -57,7 +57,7 @@ pub(crate) struct Operation {
     pub(crate) prepare: Box<Prepare>,
     /// Whether its reply has an `ETag`, for the changes of its thing.
     pub(crate) is_versioned: bool,
-    pub(crate) sequel: Option<Sequel>,
+    pub(crate) continuation: Option<Continuation>,
 }
 
 /// Declares a function for each method. A change needs an admin unless its route says otherwise.
@@ -127,7 +127,7 @@ impl Route {
             call.progress.note_task(serde_json::to_string(&task)?);
             finish(call, &task).await
         });
-        Operation { sequel: Some(Sequel::of::<T>()), ..operation }
+        Operation { continuation: Some(Continuation::of::<T>()), ..operation }
     }
 
     fn with<P: Given, B: Given, R: JsonSchema>(
@@ -152,7 +152,7 @@ impl Route {
             result: SchemaGenerator::subschema_for::<R>,
             prepare: Box::new(prepare),
             is_versioned: false,
-            sequel: None,
+            continuation: None,
         }
     }
 }

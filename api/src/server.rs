@@ -38,9 +38,9 @@ use crate::takeover::Takeover;
 const BODY_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A change that takes longer is answered with its job.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Only the response has a secret, so it waits for longer than the metadata does.
-const SECRET_PATIENCE: Duration = Duration::from_secs(120);
+const SECRET_TIMEOUT: Duration = Duration::from_secs(120);
 const MERGE_PATCH: &str = "application/merge-patch+json";
 /// Changes between two searches for old jobs.
 const PRUNE_EVERY: u64 = 64;
@@ -137,8 +137,8 @@ impl Server {
         call.cluster.require(operation.route.level).await?;
         let key = head.headers.get("idempotency-key").filter(|key| !key.is_empty());
         let id = key.map_or_else(Uuid::new_v4, |key| fingerprint_of(key.as_bytes()));
-        let (patience, mut record) =
-            (patience(operation, &head), record(operation, &call, &head, &input)?);
+        let (limit, mut record) =
+            (limit(operation, &head), record(operation, &call, &head, &input)?);
         let reply = if call.jobs.begin(id, &record).await? {
             self.prune_now_and_then(Rc::clone(&call));
             let tags =
@@ -155,9 +155,9 @@ impl Server {
                 };
                 (call.jobs.run((id, 0), &call.progress, checked).await, permit).0
             });
-            timeout(patience, running).await.ok().transpose()?.flatten()
+            timeout(limit, running).await.ok().transpose()?.flatten()
         } else {
-            wait_for(patience, async || {
+            wait_for(limit, async || {
                 record = call.jobs.find(id).await?;
                 Ok(record.reply())
             })
@@ -191,13 +191,13 @@ fn header(head: &Parts, name: &str) -> String {
 }
 
 /// How long a request waits for the end of its job.
-fn patience(operation: &Operation, head: &Parts) -> Duration {
+fn limit(operation: &Operation, head: &Parts) -> Duration {
     // RFC 7240, section 4.1.
     let is_async = header(head, "prefer").split(',').any(|it| it.trim() == "respond-async");
     match is_async {
-        _ if operation.route.has_secret => SECRET_PATIENCE,
+        _ if operation.route.has_secret => SECRET_TIMEOUT,
         true => Duration::ZERO,
-        false => PATIENCE,
+        false => RESPONSE_TIMEOUT,
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use torus_backup::{JobRunner, Row, Tables};
-use torus_base::{Run, Setback, Worker, chain};
+use torus_base::{Run, Worker, WorkerError, chain};
 use torus_client::{Code, Failure};
 use torus_dial::Caller;
 use torus_metadata::Revision;
@@ -39,7 +39,8 @@ impl Takeover {
     /// Of the daemons that try, one succeeds.
     async fn take(&mut self, mut row: Row<Record>) -> Result<(), Failure> {
         // It may be of a later version.
-        let operation = operations::named(&row.value.operation).filter(|it| it.sequel.is_some());
+        let operation =
+            operations::named(&row.value.operation).filter(|it| it.continuation.is_some());
         let Some((operation, (user, id))) =
             operation.zip(parse_key(&row.key).filter(|job| self.jobs.may_claim(job)))
         else {
@@ -52,7 +53,9 @@ impl Takeover {
         let work = async move |row: Row<Record>| {
             tracing::info!(job = %id, operation = operation.route.id, "taking over a job");
             let Record { turn, task, .. } = row.value;
-            let (Some(caller), Some(sequel), Some(task)) = (caller, &operation.sequel, task) else {
+            let (Some(caller), Some(continuation), Some(task)) =
+                (caller, &operation.continuation, task)
+            else {
                 let why =
                     "the daemon of this job has stopped, and its credentials are no longer valid";
                 let failure = Failure::new(Code::Forbidden, why)
@@ -63,7 +66,7 @@ impl Takeover {
             let call = backend.call(caller);
             call.progress.note_task(task.clone());
             let work = async {
-                let reply = (sequel.finish)(&call, &task).await.unwrap_or_else(Reply::from);
+                let reply = (continuation.finish)(&call, &task).await.unwrap_or_else(Reply::from);
                 operations::in_own_words(reply, operation)
             };
             jobs.run((id, turn), &call.progress, work).await.is_some()
@@ -92,10 +95,10 @@ impl Worker for Takeover {
         sleep(HEARTBEAT).await;
     }
 
-    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
         while self.jobs.take_ended().is_some() {}
         // A daemon may wait for its cluster, or for a majority, for a long time.
-        self.jobs.refresh(&self.local).await.map_err(|it| Setback::Postponed(chain(&it)))?;
+        self.jobs.refresh(&self.local).await.map_err(|it| WorkerError::Postponed(chain(&it)))?;
         let (former, now) = (std::mem::take(&mut self.heartbeats), Instant::now());
         let mut abandoned = Vec::new();
         for row in self.jobs.rows().values().filter(|row| row.value.task.is_some()) {
@@ -105,7 +108,7 @@ impl Worker for Takeover {
             self.heartbeats.insert(heartbeat, since);
         }
         for row in abandoned {
-            self.take(row).await.map_err(|failure| Setback::Postponed(failure.line()))?;
+            self.take(row).await.map_err(|failure| WorkerError::Postponed(failure.line()))?;
         }
         Ok(())
     }

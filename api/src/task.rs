@@ -34,12 +34,12 @@ pub(crate) trait Task: Serialize + DeserializeOwned + 'static {
 type Step<'a, T> = LocalBoxFuture<'a, Result<T, Failure>>;
 
 /// The functions of a [`Task`], for its JSON.
-pub(crate) struct Sequel {
+pub(crate) struct Continuation {
     pub(crate) finish: for<'a> fn(&'a Call, &'a str) -> Step<'a, Reply>,
     pub(crate) cancel: for<'a> fn(&'a Call, &'a str, bool) -> Step<'a, ()>,
 }
 
-impl Sequel {
+impl Continuation {
     pub(crate) fn of<T: Task>() -> Self {
         Self {
             finish: |call, json| {

@@ -36,7 +36,7 @@ const FILLS: usize = 2;
 /// 64 MiB.
 const PACKS: usize = 32;
 /// A writer refuses a second snapshot of a group while it takes one, and schedules are often due at the same time.
-const GROUP_PATIENCE: Duration = Duration::from_secs(3);
+const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What the daemon does for its agent.
 #[async_trait(?Send)]
@@ -309,8 +309,8 @@ impl Agent {
             .await?;
         let (volumes, began) = (self.volumes(ids).await?, Instant::now());
         let take = || self.host.snapshot(&volumes, name, created_ms);
-        let may_repeat = |_: &_| ids.len() > 1 && began.elapsed() < GROUP_PATIENCE;
-        retry(GROUP_PATIENCE / 8, take, may_repeat).await.map_err(Error::Snapshot)
+        let may_repeat = |_: &_| ids.len() > 1 && began.elapsed() < GROUP_TIMEOUT;
+        retry(GROUP_TIMEOUT / 8, take, may_repeat).await.map_err(Error::Snapshot)
     }
 
     /// Deletes snapshots. One that is protected, cloned or being read stays until the next time. One that only deleted

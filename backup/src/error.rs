@@ -183,8 +183,8 @@ impl Error {
     }
 
     /// As the failure of a worker, with the short [line](Self::line).
-    pub(crate) fn setback(self) -> torus_base::Setback {
-        torus_base::Setback::Failed(self.line())
+    pub(crate) fn into_worker_error(self) -> torus_base::WorkerError {
+        torus_base::WorkerError::Failed(self.line())
     }
 
     /// The error and its causes in one line of limited length. `object_store` repeats its causes inside its texts.

@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, join};
 use tokio::time::{Instant, sleep, timeout};
-use torus_base::{RateLimit, Run, Setback, Worker, Workers, catch_panic};
+use torus_base::{RateLimit, Run, Worker, WorkerError, Workers, catch_panic};
 use torus_metadata_core::{Revision, SessionId, Share};
 use torus_upkeep::{VolumeHost, tend_volumes};
 
@@ -147,7 +147,7 @@ impl Worker for JobsWorker<'_> {
         }
     }
 
-    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
         self.changed = self.agent.host.changed();
         while let Some(class) = self.jobs.take_ended() {
             self.ended(&class);
@@ -156,10 +156,10 @@ impl Worker for JobsWorker<'_> {
         let Some(share) = self.agent.share() else { return Ok(()) };
         self.has_work = match self.step(&share).await {
             Err(error) if error.is_conflict() => true,
-            has_work => has_work.map_err(Error::setback)?,
+            has_work => has_work.map_err(Error::into_worker_error)?,
         };
         match self.jobs.rows().values().find(|it| it.value.failure.is_some()) {
-            Some(job) => Err(Setback::Postponed(format!(
+            Some(job) => Err(WorkerError::Postponed(format!(
                 "the {} fails; see 'torusctl backup status'",
                 job.value.kind()
             ))),

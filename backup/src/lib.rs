@@ -1,6 +1,6 @@
 //! Copies outside of the cluster: schedules, backups, restores, mirrors and live imports.
 //!
-//! Everything runs in the daemons, each of which has one [`Agent`]. `torusctl` sends [`Order`]s to any of them. What
+//! Everything runs in the daemons, each of which has one [`Agent`]. `torusctl` sends [`BackupRequest`]s to any of them. What
 //! takes long becomes a [`Job`] in the metadata, which any peer can take, and continue after another one. Only an
 //! [`OfflineStore`] needs no cluster.
 
@@ -41,10 +41,14 @@ pub use jobs::JOBS_WORKER;
 pub use manifest::{Description, Manifest};
 pub use mirror::{Mirror, Role};
 pub use offline::{BackupReader, OfflineStore};
-pub use orders::{Answer, Choice, Order, Proposal};
+pub use orders::{Answer, BackupRequest, Choice, Proposal};
 pub use records::{LastBackup, Lock, Plan, PlanKind, Point, Secret, Series, StoreSettings};
 pub use runner::JobRunner;
 pub use schedule::{Schedule, ScheduleError};
 pub use store::Backend;
 pub use tables::{Row, Tables, Value, insert};
 pub use world::{World, simulate};
+
+// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::BackupRequest as Order;

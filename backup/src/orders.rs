@@ -40,7 +40,7 @@ pub struct Choice {
 }
 
 #[derive(Encode, Decode)]
-pub enum Order {
+pub enum BackupRequest {
     #[n(0)]
     AddStore {
         #[n(0)]
@@ -279,7 +279,7 @@ pub struct Answer {
     pub error_code: Option<String>,
 }
 
-impl Order {
+impl BackupRequest {
     pub fn to_bytes(&self) -> Vec<u8> {
         encode(self)
     }
@@ -352,7 +352,7 @@ pub(crate) fn check_group(volumes: &[VolumeId]) -> Result<()> {
 
 impl Agent {
     /// Carries out an order of a caller who may give it.
-    pub fn execute<'a>(&'a self, order: &'a Order) -> LocalBoxFuture<'a, Result<Answer>> {
+    pub fn execute<'a>(&'a self, order: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Answer>> {
         Box::pin(async move {
             let answer = retry_on_conflict(async || Box::pin(self.attempt(order)).await).await;
             self.wake.notify_one();
@@ -361,20 +361,20 @@ impl Agent {
     }
 
     #[expect(clippy::too_many_lines, reason = "a table of the orders")]
-    async fn attempt(&self, order: &Order) -> Result<Answer> {
+    async fn attempt(&self, order: &BackupRequest) -> Result<Answer> {
         let mut answer = Answer::default();
         match order {
-            Order::AddStore { name, settings, secret, passphrase } => {
+            BackupRequest::AddStore { name, settings, secret, passphrase } => {
                 answer.is_new_store = self
                     .add_store(name, settings.clone(), secret.clone(), passphrase.as_deref())
                     .await?;
                 answer.warnings.extend(self.check_versions(name).await);
             }
-            Order::ChangeStore { name, rate, secret } => {
+            BackupRequest::ChangeStore { name, rate, secret } => {
                 let set_rate = |now: &mut StoreSettings| now.rate = rate.unwrap_or(now.rate);
                 answer.warnings = self.change_store(name, set_rate, secret).await?
             }
-            Order::SetStore { name, settings, secret } => {
+            BackupRequest::SetStore { name, settings, secret } => {
                 let set = |now: &mut StoreSettings| {
                     let (checks, (id, is_encrypted)) =
                         (now.checks.clone(), (now.id, now.is_encrypted));
@@ -383,18 +383,18 @@ impl Agent {
                 answer.warnings = self.change_store(name, set, secret).await?;
                 answer.warnings.extend(self.check_versions(name).await);
             }
-            Order::RemoveStore(name) => self.remove_store(name).await?,
-            Order::SetPassphrase { store, passphrase } => {
+            BackupRequest::RemoveStore(name) => self.remove_store(name).await?,
+            BackupRequest::SetPassphrase { store, passphrase } => {
                 self.set_passphrase(store, passphrase).await?
             }
-            Order::SetSchedule { volumes, store, schedule, day_start } => {
+            BackupRequest::SetSchedule { volumes, store, schedule, day_start } => {
                 let own = schedule.as_ref().map(|it| Setting::Own(it, day_start.as_ref()));
                 self.set_schedule(volumes, store.as_deref(), own.unwrap_or(Setting::Off)).await?
             }
-            Order::InheritSchedule { volumes, store } => {
+            BackupRequest::InheritSchedule { volumes, store } => {
                 self.set_schedule(volumes, store.as_deref(), Setting::Inherit).await?
             }
-            Order::SetDefault { label, store, schedule, day_start } => {
+            BackupRequest::SetDefault { label, store, schedule, day_start } => {
                 self.set_default(
                     label.as_deref(),
                     store.as_deref(),
@@ -403,43 +403,47 @@ impl Agent {
                 )
                 .await?
             }
-            Order::Propose { volume, schedules } => self.propose(*volume, schedules).await?,
-            Order::BackUp { volumes, store, is_full } => {
+            BackupRequest::Propose { volume, schedules } => {
+                self.propose(*volume, schedules).await?
+            }
+            BackupRequest::BackUp { volumes, store, is_full } => {
                 answer.jobs.push(self.back_up(volumes, store, *is_full).await?)
             }
-            Order::Cancel { volume, force } => {
+            BackupRequest::Cancel { volume, force } => {
                 answer.warnings = self.cancel(*volume, *force).await?
             }
-            Order::List(choice) => answer = self.list(choice).await?.answer,
-            Order::Measure(choice) => answer = self.measure(choice).await?,
-            Order::Repair { volume, lost } => answer = self.repair(*volume, lost).await?,
-            Order::Verify(choice) => answer = self.verify(choice).await?,
-            Order::Delete(choice) => answer = self.delete(choice).await?,
-            Order::Prune { choice, keep, is_trial } => {
+            BackupRequest::List(choice) => answer = self.list(choice).await?.answer,
+            BackupRequest::Measure(choice) => answer = self.measure(choice).await?,
+            BackupRequest::Repair { volume, lost } => answer = self.repair(*volume, lost).await?,
+            BackupRequest::Verify(choice) => answer = self.verify(choice).await?,
+            BackupRequest::Delete(choice) => answer = self.delete(choice).await?,
+            BackupRequest::Prune { choice, keep, is_trial } => {
                 answer = self.prune(choice, keep.as_ref(), *is_trial).await?
             }
-            Order::Restore { choice, name, rate } => {
+            BackupRequest::Restore { choice, name, rate } => {
                 answer = self.restore(choice, name.as_deref(), *rate).await?
             }
-            Order::PlanRestore { choice, name } => {
+            BackupRequest::PlanRestore { choice, name } => {
                 (_, answer) = self.plan_restore(choice, name.as_deref()).await?
             }
-            Order::Probe(url) => {
+            BackupRequest::Probe(url) => {
                 let image = Image::open(url).await?;
                 (answer.bytes, answer.first_page) = (image.size, image.content(0..1).await?.into());
             }
-            Order::Import { url, name, size, spec, rate, compress } => answer
+            BackupRequest::Import { url, name, size, spec, rate, compress } => answer
                 .jobs
                 .push(self.import(url, name, *size, spec.as_ref(), *rate, *compress).await?),
-            Order::AddMirror { name, store, volumes, every_ms } => {
+            BackupRequest::AddMirror { name, store, volumes, every_ms } => {
                 self.add_mirror(name, store, volumes, *every_ms).await?
             }
-            Order::FollowMirror { name, store } => {
+            BackupRequest::FollowMirror { name, store } => {
                 answer.warnings = self.follow_mirror(name, store).await?
             }
-            Order::Promote { name, force } => self.promote(name, *force).await?,
-            Order::Demote { name, discard } => self.demote(name, *discard).await?,
-            Order::RemoveMirror(name) => answer.warnings.extend(self.remove_mirror(name).await?),
+            BackupRequest::Promote { name, force } => self.promote(name, *force).await?,
+            BackupRequest::Demote { name, discard } => self.demote(name, *discard).await?,
+            BackupRequest::RemoveMirror(name) => {
+                answer.warnings.extend(self.remove_mirror(name).await?)
+            }
         }
         Ok(answer)
     }

@@ -19,4 +19,8 @@ pub use pace::{Pace, Pacer, RateLimit};
 pub use panics::{OnPanic, Panic, catch_panic};
 pub use poll::{poll, poll_until, poll_while};
 pub use retry::{Backoff, retry, until_ok};
-pub use worker::{Run, Setback, Worker, WorkerHandle, WorkerStatus, Workers};
+pub use worker::{Run, Worker, WorkerError, WorkerHandle, WorkerStatus, Workers};
+
+// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::WorkerError as Setback;

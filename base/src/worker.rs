@@ -19,7 +19,7 @@ use self::control::Control;
 pub use self::control::{WorkerHandle, Workers};
 pub use self::run::Run;
 use self::state::RunState;
-pub use self::state::{Setback, WorkerStatus};
+pub use self::state::{WorkerError, WorkerStatus};
 use crate::{Backoff, catch_panic};
 
 /// The pauses after a run has failed as a whole.
@@ -34,7 +34,7 @@ pub trait Worker {
     /// Returns when a run is due. It is cancelled when an operator asks for one.
     async fn wait(&mut self);
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback>;
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError>;
 
     /// A run is due but has to wait, because the worker is paused or its last run has failed.
     fn hold(&mut self) {}
@@ -57,7 +57,7 @@ impl Workers {
                     worker.run(&mut run).await
                 };
                 let result = catch_panic(work).await.unwrap_or_else(|panic| Err(panic.into()));
-                let has_failed = result.as_ref().is_err_and(Setback::is_failure);
+                let has_failed = result.as_ref().is_err_and(WorkerError::is_failure);
                 run.end(result);
                 pause = has_failed.then(|| backoff.pause());
                 if !has_failed {

@@ -12,7 +12,7 @@ pub mod stores;
 use std::collections::BTreeSet;
 
 use clap::Args;
-use torus_backup::{Answer, Choice, Error, Manifest, Order, Schedule};
+use torus_backup::{Answer, BackupRequest, Choice, Error, Manifest, Schedule};
 use torus_metadata::{FeatureLevel, Queries};
 
 pub use self::key_files::Files;
@@ -65,7 +65,7 @@ impl Stored {
     pub async fn read(cluster: &Cluster, backups: &Backups) -> Result<Self, Failure> {
         let store = cluster.store_name(backups.store.as_ref()).await?;
         let all = Choice { store, names: Vec::new(), origin: backups.chosen.origin.clone() };
-        Ok(Self(cluster.order(Order::List(all)).await?.backups))
+        Ok(Self(cluster.order(BackupRequest::List(all)).await?.backups))
     }
 
     /// Fails if a name or a pattern like `VOLUME@BACKUP` stands for none of them.
@@ -82,18 +82,18 @@ impl Stored {
 
 /// Reads the manifests of backups.
 pub async fn list(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
-    cluster.order(Order::List(choice(cluster, backups).await?)).await
+    cluster.order(BackupRequest::List(choice(cluster, backups).await?)).await
 }
 
 /// Like [`list`], with the space that deleting each would free.
 pub async fn measure(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
     cluster.require(torus_metadata::FeatureLevel::CONSOLE).await?;
-    cluster.order(Order::Measure(choice(cluster, backups).await?)).await
+    cluster.order(BackupRequest::Measure(choice(cluster, backups).await?)).await
 }
 
 /// Reads backups completely. The answer has a warning for each damaged one.
 pub async fn verify(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
-    cluster.order(Order::Verify(choice(cluster, backups).await?)).await
+    cluster.order(BackupRequest::Verify(choice(cluster, backups).await?)).await
 }
 
 /// The backups that [`delete`] would delete.
@@ -101,13 +101,13 @@ pub async fn to_delete(cluster: &Cluster, backups: &Backups) -> Result<Answer, F
     names::refuse_dates(&backups.chosen.names)?;
     let choice = choice(cluster, backups).await?;
     choice.check_exact()?;
-    cluster.order(Order::List(choice)).await
+    cluster.order(BackupRequest::List(choice)).await
 }
 
 /// Deletes backups, and the data that only they need.
 pub async fn delete(cluster: &Cluster, backups: &Backups) -> Result<Answer, Failure> {
     names::refuse_dates(&backups.chosen.names)?;
-    cluster.order(Order::Delete(choice(cluster, backups).await?)).await
+    cluster.order(BackupRequest::Delete(choice(cluster, backups).await?)).await
 }
 
 /// Creates volumes from backups. Returns when they can be used, or with `fill.wait` when they have all data.
@@ -131,7 +131,7 @@ pub async fn begin_restore(
     rate: Option<u64>,
 ) -> Result<Answer, Failure> {
     name.into_iter().try_for_each(|name| checks::volume_name(name))?;
-    let order = Order::Restore {
+    let order = BackupRequest::Restore {
         choice: choice(cluster, backups).await?,
         name: name.cloned(),
         rate: rate.unwrap_or(0),
@@ -163,7 +163,10 @@ pub async fn to_restore(
 ) -> Result<Answer, Failure> {
     cluster.require(FeatureLevel::API).await?;
     cluster
-        .order(Order::PlanRestore { choice: choice(cluster, backups).await?, name: name.cloned() })
+        .order(BackupRequest::PlanRestore {
+            choice: choice(cluster, backups).await?,
+            name: name.cloned(),
+        })
         .await
 }
 
@@ -178,7 +181,7 @@ pub async fn prune(
     let own = cluster.query(Queries::settings).await?.map(|(global, _)| global.cluster.to_string());
     let mut backups = backups.clone();
     backups.chosen.origin = backups.chosen.origin.or(own);
-    let order = Order::Prune { choice: choice(cluster, &backups).await?, keep, is_trial };
+    let order = BackupRequest::Prune { choice: choice(cluster, &backups).await?, keep, is_trial };
     cluster.order(order).await
 }
 
@@ -195,7 +198,7 @@ async fn choice(
         given.push("*".to_owned());
     }
     if !names::are_exact(&given) || !label.is_empty() {
-        let stored = cluster.order(Order::List(choice.clone())).await?.backups;
+        let stored = cluster.order(BackupRequest::List(choice.clone())).await?.backups;
         let live = cluster.volumes().await?.into_iter().map(|it| it.name).collect();
         given = names::labelled(names::exact(&given, &stored, &live)?, label, &stored, &live)?;
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use torus_blockstore::VolumeId;
-use torus_health::{Count, Error, Examiner, Family, Roll};
+use torus_health::{Count, Error, Family, PeerPoll, VolumeChecker};
 use torus_metadata::{Command, FeatureLevel, Scope, View, Volume};
 
 use crate::cluster::Cluster;
@@ -19,8 +19,8 @@ const ROLL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Inquiry<'a> {
     cluster: &'a Cluster,
-    pub(crate) examiner: Examiner,
-    pub(crate) roll: Roll,
+    pub(crate) checker: VolumeChecker,
+    pub(crate) poll: PeerPoll,
 }
 
 impl<'a> Inquiry<'a> {
@@ -28,16 +28,16 @@ impl<'a> Inquiry<'a> {
         let Metadata { global, peers, .. } = Metadata::without_volumes(cluster).await?;
         let (path, view) =
             (Arc::new(data_path(&global, &peers)), View::new(cluster.meta(), Scope::All));
-        let examiner = Examiner::new(path, cluster.meta(), view, global.block_size, options());
+        let checker = VolumeChecker::new(path, cluster.meta(), view, global.block_size, options());
         let silent = |_| Failure::new(Code::Unavailable, "the metadata does not answer");
-        let roll = timeout(ROLL_TIMEOUT, examiner.call_roll()).await.map_err(silent)??;
-        Ok(Self { cluster, examiner, roll })
+        let poll = timeout(ROLL_TIMEOUT, checker.poll_peers()).await.map_err(silent)??;
+        Ok(Self { cluster, checker, poll })
     }
 
     /// With those in the trash.
     pub(crate) fn families(&self) -> impl Iterator<Item = Family> {
         let ids: Vec<_> = self
-            .examiner
+            .checker
             .services
             .view
             .read()
@@ -45,27 +45,27 @@ impl<'a> Inquiry<'a> {
             .iter()
             .flat_map(|all| all.volumes.keys().copied())
             .collect();
-        ids.into_iter().filter_map(|id| self.examiner.family(id))
+        ids.into_iter().filter_map(|id| self.checker.family(id))
     }
 
     /// `None` if the volume is gone.
     pub(crate) async fn count(&self, family: &mut Family) -> Result<Option<Count>, Failure> {
-        self.examiner
-            .count(&self.roll, family)
+        self.checker
+            .count(&self.poll, family)
             .await
             .map_err(|error| failure(family.volume(), &error))
     }
 
     /// Also records what is lost, if the user may and the cluster can.
     pub(crate) async fn examine(&self, id: VolumeId) -> Result<Option<Count>, Failure> {
-        let Some(mut family) = self.examiner.family(id) else { return Ok(None) };
+        let Some(mut family) = self.checker.family(id) else { return Ok(None) };
         let Some(count) = self.count(&mut family).await? else { return Ok(None) };
         // A peer may only be out of this host's reach.
         if count.census.silent.is_empty()
             && self.cluster.check_level(FeatureLevel::STATES).await?.is_ok()
         {
             let (volume, findings) =
-                (family.volume(), self.examiner.findings(&self.roll, &family, &count).await);
+                (family.volume(), self.checker.findings(&self.poll, &family, &count).await);
             let findings = findings.map_err(|error| failure(volume, &error))?;
             let is_news = findings.loss.as_ref() != volume.loss()
                 || findings.census.lost != volume.census().map_or(0, |it| it.lost);

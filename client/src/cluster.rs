@@ -18,7 +18,8 @@ use torus_blockstore::VolumeId;
 use torus_dial::Dial;
 use torus_metadata::{
     Activity, AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel,
-    MetadataService, Outcome, Queries, Refusal, Ring, Symptoms, Volume, host_of, send_order_over,
+    HealthReports, MetadataService, Outcome, Queries, Refusal, Ring, Volume, host_of,
+    send_order_over,
 };
 use uuid::Uuid;
 
@@ -327,7 +328,7 @@ impl Cluster {
         self.query(|client| Box::pin(client.activity())).await
     }
 
-    pub async fn symptoms(&self) -> Result<Symptoms, Failure> {
+    pub async fn symptoms(&self) -> Result<HealthReports, Failure> {
         self.require(FeatureLevel::SYMPTOMS).await?;
         self.query(|client| Box::pin(client.symptoms())).await
     }

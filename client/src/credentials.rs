@@ -90,7 +90,7 @@ impl SecurityArguments {
                 tracing::warn!(error = failure.line(), "cannot keep the credentials in memory");
             }
         });
-        if receiver.recv_timeout(memory::PATIENCE).is_err() {
+        if receiver.recv_timeout(memory::FILE_TIMEOUT).is_err() {
             tracing::warn!("reading the credentials files timed out; using the ones read earlier");
             match memory::last().and_then(|files| client_of(files.iter().map(|file| read(file)))) {
                 Ok(client) => secure_process(Security::Tls(client)),

@@ -1,11 +1,11 @@
-//! Notifications: who is told when a problem begins or ends. Daemons send them, and [`ledger`] decides what and when.
+//! Notifications: who is told when a problem begins or ends. Daemons send them, and [`delivery`] decides what and when.
 
 mod channel;
+pub mod delivery;
 mod format;
-pub mod ledger;
 mod message;
 mod news;
-mod sightings;
+mod pending;
 mod webhook;
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ use torus_backup::{Row, Value, insert};
 use torus_metadata::{FeatureLevel, Table};
 
 pub use self::channel::{Channel, ChannelOptions, Extras, NewChannel};
-use self::ledger::{Ledger, News};
+use self::delivery::{DeliveryState, News};
 pub use self::message::Message;
 use crate::cluster::{Cluster, wait_for};
 use crate::declare::record;
@@ -43,7 +43,7 @@ pub struct Receiver {
     #[n(1)]
     pub after_ms: u64,
     #[n(2)]
-    pub ledger: Ledger,
+    pub ledger: DeliveryState,
     /// Why the last message was not delivered.
     #[n(3)]
     pub failure: Option<String>,
@@ -213,3 +213,7 @@ pub async fn find(cluster: &Cluster, name: &str) -> Result<Row<Receiver>, Failur
             .with_hint("see 'torusctl notify list'")
     })
 }
+
+// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::delivery as ledger;

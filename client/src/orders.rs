@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_backup::{Answer, JOBS_WORKER, Job, Order, StoreSettings, Tables};
+use torus_backup::{Answer, BackupRequest, JOBS_WORKER, Job, StoreSettings, Tables};
 use torus_base::chain;
 use torus_metadata::{FeatureLevel, Feed};
 
@@ -25,7 +25,7 @@ impl Cluster {
         Ok(Tables(self.meta()))
     }
 
-    pub async fn order(&self, order: Order) -> Result<Answer, Failure> {
+    pub async fn order(&self, order: BackupRequest) -> Result<Answer, Failure> {
         self.tables().await?;
         let (address, _) = self.administer(self.admin.first_status()).await?;
         let answer = self.send_order(&address, order.to_bytes()).await.map_err(|error| {

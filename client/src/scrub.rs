@@ -165,7 +165,7 @@ async fn find_lost(
     observer: &dyn Observer,
 ) -> Result<BTreeSet<BlockRef>, Failure> {
     let (mut inquiry, mut lost) = (Inquiry::begin(cluster).await?, unreadable.clone());
-    damaged.iter().for_each(|(peer, blocks)| inquiry.roll.suspect(*peer, blocks.iter().copied()));
+    damaged.iter().for_each(|(peer, blocks)| inquiry.poll.suspect(*peer, blocks.iter().copied()));
     // The trash raises no alarm.
     lost.retain(|block| volumes.iter().any(|volume| volume.id == block.volume));
     // A parent comes before its clones.

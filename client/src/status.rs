@@ -7,11 +7,11 @@ pub mod classes;
 mod diagnosis;
 pub mod events;
 pub mod exposure;
+pub mod first_seen;
 pub mod group;
 pub mod hosts;
 pub mod layouts;
 pub mod load;
-pub mod onsets;
 pub mod overview;
 pub mod peers;
 pub(crate) mod problem;
@@ -23,3 +23,7 @@ pub mod state;
 pub mod survival;
 pub mod trends;
 pub mod volumes;
+
+// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::first_seen as onsets;

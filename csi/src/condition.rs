@@ -2,14 +2,14 @@
 
 use torus_client::metadata::Metadata;
 use torus_client::status::causes;
-use torus_client::status::volumes::Verdict;
+use torus_client::status::volumes::VolumeHealth;
 use torus_metadata::{Volume, VolumeState};
 
 use crate::wire;
 
 pub(crate) fn condition(
     volume: &Volume,
-    verdict: &Verdict,
+    verdict: &VolumeHealth,
     metadata: &Metadata,
 ) -> wire::Condition {
     let is_abnormal = verdict.state() > VolumeState::Unknown;

@@ -62,7 +62,7 @@ enum CredentialsPlan {
 
 /// What determines the plan.
 #[derive(Clone, Copy, Debug, Default)]
-struct Situation {
+struct StartConditions {
     is_insecure: bool,
     /// The data directory belongs to a cluster.
     is_member: bool,
@@ -73,8 +73,8 @@ struct Situation {
     joins: bool,
 }
 
-fn plan(situation: Situation) -> Result<CredentialsPlan, &'static str> {
-    let Situation { is_insecure, is_member, known, token, joins } = situation;
+fn plan(conditions: StartConditions) -> Result<CredentialsPlan, &'static str> {
+    let StartConditions { is_insecure, is_member, known, token, joins } = conditions;
     match (is_insecure, is_member, known, token) {
         (true, true, Some(_), _) => {
             Err("the cluster of this data directory is secure; start without --insecure")
@@ -117,7 +117,7 @@ pub(crate) async fn establish(
         Err(error) => return Err(cannot_read(&path, &error)),
     };
     let is_member = identity.cluster()?.is_some() || has_member(identity)?;
-    let situation = Situation {
+    let conditions = StartConditions {
         is_insecure: options.is_insecure(),
         is_member,
         known: known.as_ref().and_then(|known| known.first()).map(|it| it.fingerprint()),
@@ -125,7 +125,7 @@ pub(crate) async fn establish(
         token: if is_member || options.is_insecure() { None } else { given_token(options)? },
         joins: !options.join.is_empty(),
     };
-    let authorities = match (plan(situation).map_err(Failure::usage)?, known) {
+    let authorities = match (plan(conditions).map_err(Failure::usage)?, known) {
         (CredentialsPlan::Plain, _) => {
             secure_process(Security::Plain);
             if !is_member {
@@ -506,8 +506,8 @@ mod tests {
     const OWN: Option<Uuid> = Some(Uuid::from_u128(1));
 
     #[track_caller]
-    fn check(situation: Situation, expected: Expect) {
-        let plan = plan(situation);
+    fn check(conditions: StartConditions, expected: Expect) {
+        let plan = plan(conditions);
         expected.assert_eq(&plan.map_or_else(str::to_owned, |plan| format!("{plan:?}")));
     }
 
@@ -517,39 +517,39 @@ mod tests {
 
     #[test]
     fn the_first_daemon_founds_and_the_others_need_a_token() {
-        let first = Situation::default();
+        let first = StartConditions::default();
         check(first, expect!["Found"]);
-        check(Situation { known: OWN, ..first }, expect!["Keep"]);
-        let other = Situation { joins: true, ..first };
+        check(StartConditions { known: OWN, ..first }, expect!["Keep"]);
+        let other = StartConditions { joins: true, ..first };
         check(
             other,
             expect![
                 "a daemon needs a token to join: run 'torusctl token create' on a host of the cluster, and pass it with --token or --token-file; if the cluster was started with --insecure, use that instead"
             ],
         );
-        check(Situation { token: token(1), ..other }, expect!["Ask(JoinToken)"]);
+        check(StartConditions { token: token(1), ..other }, expect!["Ask(JoinToken)"]);
         check(
-            Situation { token: token(1), ..first },
+            StartConditions { token: token(1), ..first },
             expect!["--token needs the address of a daemon of the cluster: add --join HOST:PORT"],
         );
         // It was started before without --join, perhaps by its package.
-        check(Situation { known: OWN, token: token(2), ..other }, expect!["Ask(JoinToken)"]);
-        check(Situation { known: OWN, token: token(1), ..other }, expect!["Keep"]);
+        check(StartConditions { known: OWN, token: token(2), ..other }, expect!["Ask(JoinToken)"]);
+        check(StartConditions { known: OWN, token: token(1), ..other }, expect!["Keep"]);
     }
 
     #[test]
     fn members_keep_what_they_have() {
-        let member = Situation { is_member: true, joins: true, ..Situation::default() };
-        check(Situation { known: OWN, token: token(2), ..member }, expect!["Keep"]);
+        let member = StartConditions { is_member: true, joins: true, ..StartConditions::default() };
+        check(StartConditions { known: OWN, token: token(2), ..member }, expect!["Keep"]);
         check(
             member,
             expect![
                 "this data directory has no authority.pem: if its cluster is insecure, start with --insecure, else copy the file from another peer; if no peer has it, write a new key there with 'openssl genpkey -algorithm ed25519', start the daemon, and run 'torusctl credentials recover'"
             ],
         );
-        check(Situation { is_insecure: true, ..member }, expect!["Plain"]);
+        check(StartConditions { is_insecure: true, ..member }, expect!["Plain"]);
         check(
-            Situation { is_insecure: true, known: OWN, ..member },
+            StartConditions { is_insecure: true, known: OWN, ..member },
             expect!["the cluster of this data directory is secure; start without --insecure"],
         );
     }

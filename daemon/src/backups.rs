@@ -14,7 +14,7 @@ use tokio::runtime::Builder;
 use tokio::task::{LocalSet, spawn_local};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use torus_backup::{Agent, Answer, Host, Order, Tables};
+use torus_backup::{Agent, Answer, BackupRequest, Host, Tables};
 use torus_base::poll_while;
 use torus_blockstore::PeerId;
 use torus_client::address::Address;
@@ -24,7 +24,7 @@ use torus_client::connection::{Connection, owner};
 use torus_client::volumes::snapshots;
 use torus_client::{Code, Failure};
 use torus_dial::{Access, Caller, Duty, Role};
-use torus_health::Examiner;
+use torus_health::VolumeChecker;
 use torus_metadata::{
     AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
     Privilege, Queries, ReceivedOrder, Scope, Users, View, Volume, receive_orders,
@@ -113,10 +113,16 @@ async fn tend_states(
     storage.opened().await;
     let Some((server, peers)) = storage.server().zip(storage.peers()) else { return };
     reach_level(observer.as_ref(), FeatureLevel::STATES).await;
-    let (keeper, view) = (server.keeper(), storage.view.clone());
-    let examiner =
-        Examiner::new(peers, metadata, view, keeper.usage().geometry.block_size, options);
-    torus_health::tend_states(&storage.workers, &examiner, server.identity().peer, keeper).await;
+    let (store_service, view) = (server.service(), storage.view.clone());
+    let checker = VolumeChecker::new(
+        peers,
+        metadata,
+        view,
+        store_service.usage().geometry.block_size,
+        options,
+    );
+    torus_health::tend_states(&storage.workers, &checker, server.identity().peer, store_service)
+        .await;
 }
 
 async fn reach_level(observer: Option<&Observer>, level: FeatureLevel) {
@@ -139,7 +145,7 @@ impl Host for Daemon {
 
     fn peer(&self) -> Option<(PeerId, u64)> {
         let server = self.storage.server()?;
-        Some((server.identity().peer, server.keeper().counters().syncs.count()))
+        Some((server.identity().peer, server.service().counters().syncs.count()))
     }
 
     fn changed(&self) -> LocalBoxFuture<'_, ()> {
@@ -174,9 +180,9 @@ struct OrderServer {
 impl OrderServer {
     async fn serve(self: Rc<Self>, ReceivedOrder { caller, body, mut answer }: ReceivedOrder) {
         let done = async {
-            let order = Order::from_bytes(&body).map_err(failure)?;
+            let order = BackupRequest::from_bytes(&body).map_err(failure)?;
             self.admit(caller.as_ref(), &order).await?;
-            let only_reads = matches!(order, Order::Verify(_) | Order::Measure(_));
+            let only_reads = matches!(order, BackupRequest::Verify(_) | BackupRequest::Measure(_));
             let mut done = tokio::select! {
                 done = self.agent.execute(&order) => done.map_err(failure)?,
                 // Changes are completed even if the caller has gone.
@@ -204,17 +210,17 @@ impl OrderServer {
         drop(answer.send(done.to_bytes()));
     }
 
-    async fn admit(&self, caller: Option<&Caller>, order: &Order) -> Result<(), Failure> {
+    async fn admit(&self, caller: Option<&Caller>, order: &BackupRequest) -> Result<(), Failure> {
         let Some(credentials) = caller.and_then(|it| it.user.as_ref()) else { return Ok(()) };
         let no_users = || Failure::new(Code::Forbidden, "this daemon accepts no credentials");
         let (users, member) = self.users.as_ref().ok_or_else(no_users)?;
-        if let Order::Propose { volume: Some(volume), .. } = order {
+        if let BackupRequest::Propose { volume: Some(volume), .. } = order {
             // The volume was created a moment ago. A follower knows its owner only after a linearizable read.
             member.volume_by_id(*volume).await?;
         }
         let user = users.connected(Arc::clone(credentials));
         let needs = match order {
-            Order::Propose { volume, .. }
+            BackupRequest::Propose { volume, .. }
                 if user.duty() == Some(Duty::Controller)
                     && volume.is_none_or(|it| user.may(it, Access::Write)) =>
             {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::sleep;
-use torus_base::{Run, Setback, Worker, chain};
+use torus_base::{Run, Worker, WorkerError, chain};
 use torus_client::clock::{contradiction, now_ms, utc};
 use torus_metadata::{AdminClient, MetadataService, Queries};
 
@@ -35,11 +35,11 @@ impl Worker for Clocks {
         sleep(if self.was_wrong.is_some() { INTERVAL } else { FIRST_INTERVAL }).await;
     }
 
-    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
         let was_wrong = self.was_wrong == Some(true);
         // A daemon may wait for its cluster for a long time.
         let group =
-            self.metadata.group().await.map_err(|error| Setback::Postponed(chain(&error)))?;
+            self.metadata.group().await.map_err(|error| WorkerError::Postponed(chain(&error)))?;
         let voters = group.members.iter().filter(|it| it.votes && it.address != self.own);
         let asked = voters.map(|voter| AdminClient::own_status(&voter.address));
         let answers = join_all(asked).await.into_iter().flatten();

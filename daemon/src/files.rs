@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use torus_base::{Run, Setback, Worker, chain};
+use torus_base::{Run, Worker, WorkerError, chain};
 use torus_blockstore::{Custodian, DataFile, Error, PeerIdentity};
 use torus_metadata::{FeatureLevel, FileReport, Member, Observer, UnwrittenFile};
 
@@ -51,7 +51,7 @@ impl Worker for Files {
         sleep(INTERVAL).await;
     }
 
-    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
         let custodian = Arc::clone(&self.custodian);
         let may_rename = self.member.level() >= FeatureLevel::FENCES_RENAMED;
         let lost = spawn_blocking(move || {
@@ -79,7 +79,7 @@ impl Worker for Files {
         self.reported = report;
         renamed?;
         // That is a problem of its own.
-        self.reported.unwritten.as_ref().map_or(Ok(()), |it| Err(Setback::postponed(&it.error)))
+        self.reported.unwritten.as_ref().map_or(Ok(()), |it| Err(WorkerError::postponed(&it.error)))
     }
 }
 

@@ -6,7 +6,7 @@
 //! Data connections are served on the data threads. Members are served on the control runtime, together
 //! with the metadata group, and clients there or on the calls runtime.
 
-mod newcomers;
+mod handshakes;
 
 use std::convert::Infallible;
 use std::io;
@@ -27,7 +27,7 @@ use torus_dial::{
     Caller, Dial, Identity, PeekedStream, Protocol, Socket, plain_halves, server_halves,
 };
 
-use self::newcomers::{Newcomer, Newcomers};
+use self::handshakes::{PendingHandshake, PendingHandshakes};
 use crate::access::Access;
 use crate::storage::Storage;
 use crate::threads::DataThreads;
@@ -88,16 +88,20 @@ where
     tokio::spawn(async move { stopped.run_until_cancelled(member_calls).await });
     let places = Arc::new(Semaphore::new(CONTROL_CLIENTS));
     let port = Arc::new(Port { storage, access, calls_runtime, members, control, calls, places });
-    let newcomers = Arc::new(Newcomers::default());
+    let handshakes = Arc::new(PendingHandshakes::default());
     let mut accepted = select_all(listeners.into_iter().map(TcpListenerStream::new));
     tokio::spawn(async move {
         while let Some(Some(accepted)) = stop.run_until_cancelled(accepted.next()).await {
             match accepted {
                 Ok(stream) => {
                     let address = stream.peer_addr().ok().map(|address| address.ip());
-                    match address.and_then(|address| newcomers.admit(address)) {
-                        Some(newcomer) => {
-                            tokio::spawn(Arc::clone(&port).dispatch(stream, newcomer, data.next()));
+                    match address.and_then(|address| handshakes.admit(address)) {
+                        Some(handshake) => {
+                            tokio::spawn(Arc::clone(&port).dispatch(
+                                stream,
+                                handshake,
+                                data.next(),
+                            ));
                         }
                         None => {
                             tracing::debug!(
@@ -185,7 +189,12 @@ struct Port {
 
 impl Port {
     /// Finds out what a connection is for, and serves it on the right thread: `data` if it is for blocks.
-    async fn dispatch(self: Arc<Self>, stream: TcpStream, newcomer: Newcomer, data: Handle) {
+    async fn dispatch(
+        self: Arc<Self>,
+        stream: TcpStream,
+        handshake: PendingHandshake,
+        data: Handle,
+    ) {
         let protocol = async {
             stream.set_nodelay(true)?;
             protocol_of(&stream, self.access.is_some()).await
@@ -205,8 +214,9 @@ impl Port {
         // Registers the socket with that runtime.
         let moved = stream.into_std();
         runtime.spawn(async move {
-            let served =
-                async { self.serve(TcpStream::from_std(moved?)?, protocol, place, newcomer).await };
+            let served = async {
+                self.serve(TcpStream::from_std(moved?)?, protocol, place, handshake).await
+            };
             if let Err(error) = served.await {
                 log(&error);
             }
@@ -218,12 +228,12 @@ impl Port {
         stream: TcpStream,
         protocol: Protocol,
         place: Option<OwnedSemaphorePermit>,
-        newcomer: Newcomer,
+        handshake: PendingHandshake,
     ) -> io::Result<()> {
         let storage = &self.storage;
         let address = stream.peer_addr()?.ip().to_canonical();
         let Some(access) = &self.access else {
-            drop(newcomer);
+            drop(handshake);
             if protocol == Protocol::Data {
                 storage.serve(plain_halves(stream), None).await;
             } else {
@@ -240,7 +250,7 @@ impl Port {
         if protocol == Protocol::Credentials {
             return in_time(access.answer(stream, identity, address, is_local)).await;
         }
-        drop(newcomer);
+        drop(handshake);
         let user = match identity {
             Some(Identity::User(id, user)) => Some(Arc::new((id, user))),
             Some(Identity::Peer(_)) => None,
@@ -353,14 +363,14 @@ mod tests {
             calls,
             places,
         });
-        let newcomers = Arc::new(Newcomers::default());
+        let handshakes = Arc::new(PendingHandshakes::default());
         let clients = async {
             let connect = async |first: &[u8; 8]| {
                 let mut client = TcpStream::connect(address).await.unwrap();
                 client.write_all(first).await.unwrap();
                 let (stream, address) = listener.accept().await.unwrap();
-                let newcomer = newcomers.admit(address.ip()).unwrap();
-                Arc::clone(&port).dispatch(stream, newcomer, Handle::current()).await;
+                let handshake = handshakes.admit(address.ip()).unwrap();
+                Arc::clone(&port).dispatch(stream, handshake, Handle::current()).await;
                 client
             };
             let mut clients = Vec::new();

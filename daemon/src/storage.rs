@@ -144,7 +144,7 @@ impl Storage {
         // The tasks of the data path run on a data thread.
         let entered = data.enter();
         let server = PeerServer::start(identity, Arc::clone(&store), fences)?;
-        server.keeper().hold_until_checked();
+        server.service().hold_until_checked();
         server.forward_within(self.view.clone());
         let peers: Arc<dyn Peers> = Arc::new(TcpPeers::start_for(
             Purpose::Repair,
@@ -161,10 +161,17 @@ impl Storage {
             own_metadata,
             view.clone(),
         );
-        let (keeper, address) = (Arc::clone(server.keeper()), peer_options.address.clone());
-        let upkeep =
-            torus_upkeep::tend_store(workers, &keeper, StoreWork::OnThreads, view, address, now_ms);
-        let layouts = torus_upkeep::tend_layouts(workers, peer, &keeper, Arc::clone(&peers), view);
+        let (store_service, address) = (Arc::clone(server.service()), peer_options.address.clone());
+        let upkeep = torus_upkeep::tend_store(
+            workers,
+            &store_service,
+            StoreWork::OnThreads,
+            view,
+            address,
+            now_ms,
+        );
+        let layouts =
+            torus_upkeep::tend_layouts(workers, peer, &store_service, Arc::clone(&peers), view);
         let upkeep = tokio::spawn(async { _ = tokio::join!(upkeep, layouts) });
         drop(entered);
         let open = Open {
@@ -178,7 +185,7 @@ impl Storage {
         let _ = self.open.set(Ok(open));
 
         let registration = peer_options.register(metadata, cluster, peer, capacity_blocks).await?;
-        let session = PeerSession::start(peer, keeper, Arc::clone(metadata));
+        let session = PeerSession::start(peer, store_service, Arc::clone(metadata));
         let _ = self.get().map(|open| open.session.set(session));
         tracing::info!(%peer, capacity_blocks, block_size, "the store is open");
         if peer_options.auto_join {
@@ -203,7 +210,7 @@ impl Storage {
 
     /// Whether requests for blocks are refused. They must not wait for a thread that waits for the disk.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.get().is_some_and(|open| !open.server.keeper().is_usable())
+        self.get().is_some_and(|open| !open.server.service().is_usable())
     }
 
     /// The block server; `None` until the store is open.
@@ -227,10 +234,10 @@ impl Storage {
     pub(crate) fn lost_file(&self) -> Option<&Path> {
         match self.open.get()? {
             Ok(open) => {
-                let keeper = open.server.keeper();
+                let store_service = open.server.service();
                 // This checks the files.
-                drop(keeper.execute(Request::Status));
-                keeper.failure()?.lost_file()
+                drop(store_service.execute(Request::Status));
+                store_service.failure()?.lost_file()
             }
             Err(unopened) => unopened.error.lost_file(),
         }
@@ -246,12 +253,12 @@ impl Storage {
             None if self.is_used => return StoreState::Opening,
             None => return StoreState::Unused,
         };
-        let keeper = open.server.keeper();
-        if let Some(stall) = keeper.stall() {
+        let store_service = open.server.service();
+        if let Some(stall) = store_service.stall() {
             return StoreState::Stalled(stall);
         }
-        let answer = keeper.execute(Request::Status);
-        match (keeper.failure(), answer) {
+        let answer = store_service.execute(Request::Status);
+        match (store_service.failure(), answer) {
             (Some(failure), _) => failed(failure),
             (None, Ok((Response::Status(status), _))) => StoreState::Open(Box::new(status)),
             (None, other) => unreachable!("Status answered {other:?}"),

@@ -121,7 +121,8 @@ impl Device {
 
     /// Where the next process can [resume](crate::Devices::resume) it; `None` if its user is outdated.
     pub fn position(&self) -> Option<Position> {
-        let tenure = self.volume.tenure().filter(|_| !self.is_outdated.load(Ordering::Relaxed))?;
+        let tenure =
+            self.volume.resume_state().filter(|_| !self.is_outdated.load(Ordering::Relaxed))?;
         Some(Position { volume: self.id, tenure })
     }
 

@@ -14,7 +14,7 @@ use torus_volume::SnapshotHook;
 /// A client keeps the lock for this time, so that its requests are served although others wait.
 const LEAST_TURN: Duration = Duration::from_millis(200);
 /// How long to wait for the next step of another client. It may have died.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Ends when another client waits for the lock that this one has just taken.
 pub(crate) async fn wanted(view: &View, id: VolumeId) {
@@ -36,7 +36,7 @@ pub(crate) async fn step_back(view: &View, id: VolumeId) {
         let Ok(mut followed) = view.follow(id).await else { return };
         until(&mut followed, |it| it.lock.is_some()).await;
     };
-    let _ = timeout(PATIENCE, taken).await;
+    let _ = timeout(STEP_TIMEOUT, taken).await;
 }
 
 /// Asks the holder for the lock, and waits a while for it.
@@ -44,13 +44,13 @@ pub(crate) async fn ask(view: &View, id: VolumeId) -> Result<(), Error> {
     view.service().execute(Command::WantLock(id)).await?;
     let mut followed = view.follow(id).await?;
     let is_over = |it: &Volume| it.lock.as_ref().is_none_or(|lock| !lock.is_wanted);
-    let _ = timeout(PATIENCE, until(&mut followed, is_over)).await;
+    let _ = timeout(STEP_TIMEOUT, until(&mut followed, is_over)).await;
     Ok(())
 }
 
 async fn once(view: &View, id: VolumeId, is_so: impl Fn(&Volume) -> bool) {
     // The view alone might still show the lock of the former holder.
-    let mut followed = until_ok(PATIENCE, || view.follow(id), drop).await;
+    let mut followed = until_ok(STEP_TIMEOUT, || view.follow(id), drop).await;
     until(&mut followed, is_so).await;
 }
 

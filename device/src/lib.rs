@@ -17,5 +17,9 @@ mod zeroes;
 
 pub use device::{Device, Run};
 pub use devices::Devices;
-pub use position::{Position, Tenure};
+pub use position::{Position, ResumeState};
 pub use reopening::is_transient;
+
+// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::ResumeState as Tenure;

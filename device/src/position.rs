@@ -6,12 +6,12 @@ use torus_blockstore::{Epoch, VolumeId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     pub volume: VolumeId,
-    pub tenure: Tenure,
+    pub tenure: ResumeState,
 }
 
 /// How a process has had a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tenure {
+pub enum ResumeState {
     /// It was the writer of this epoch.
     Writer(Epoch),
     /// It has closed the shared volume for another host, in this epoch.

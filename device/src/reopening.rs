@@ -31,7 +31,7 @@ use torus_volume::{
 
 use crate::gate::Gate;
 use crate::handover;
-use crate::position::Tenure;
+use crate::position::ResumeState;
 
 /// The pause between attempts to open the volume again.
 const RETRY: Duration = Duration::from_millis(250);
@@ -69,7 +69,7 @@ impl Opener {
             Signals { state: sender, is_needed: is_needed.clone(), closing: closing.clone() };
         let has_unreported_loss = AtomicBool::new(shared.is_some() && volume.has_lost_writes());
         let keeping = keep_listed(opener, name.to_owned(), Arc::clone(&volume), signals);
-        let keeper = Mutex::new(Some(tokio::spawn(keeping)));
+        let task = Mutex::new(Some(tokio::spawn(keeping)));
         Ok((
             ReopeningVolume {
                 gate,
@@ -78,7 +78,7 @@ impl Opener {
                 shared,
                 has_unreported_loss,
                 whole_since: volume.whole_since(),
-                keeper,
+                task,
                 closing: closing.drop_guard(),
             },
             volume,
@@ -143,7 +143,7 @@ impl Opener {
         name: &str,
         failed: &Volume,
         was_handed_over: bool,
-    ) -> Result<Volume, Option<Tenure>> {
+    ) -> Result<Volume, Option<ResumeState>> {
         // Without a journal, acknowledged writes may be lost. A snapshot fails only when it is deleted.
         if self.options.journal.is_none() || failed.is_snapshot() {
             return Err(None);
@@ -170,8 +170,9 @@ impl Opener {
                     error = line,
                     "cannot continue; clients must reconnect"
                 );
-                let tenure = handed_over.map_or(Tenure::Writer(failed.epoch()), Tenure::HandedOver);
-                return Err((!matches!(error, OpenError::Outdated { .. })).then_some(tenure));
+                let resume_state = handed_over
+                    .map_or(ResumeState::Writer(failed.epoch()), ResumeState::HandedOver);
+                return Err((!matches!(error, OpenError::Outdated { .. })).then_some(resume_state));
             }
             if line != last {
                 tracing::warn!(volume = name, error = line, "cannot open the volume again yet");
@@ -206,7 +207,7 @@ enum Holding {
     /// It was handed to another client, in this epoch.
     HandedOver(Epoch),
     /// Its users cannot go on. With a tenure, they may in a process that has, for example, valid credentials.
-    Lost(Option<Tenure>),
+    Lost(Option<ResumeState>),
 }
 
 /// An open volume. It is closed in the background if it is dropped.
@@ -221,7 +222,7 @@ pub(crate) struct ReopeningVolume {
     has_unreported_loss: AtomicBool,
     /// That of the first opening. Later ones continue it.
     pub(crate) whole_since: Epoch,
-    keeper: Mutex<Option<JoinHandle<Result<(), Error>>>>,
+    task: Mutex<Option<JoinHandle<Result<(), Error>>>>,
     closing: DropGuard,
 }
 
@@ -252,7 +253,7 @@ impl ReopeningVolume {
         matches!(*self.state.borrow(), Holding::Lost(_))
     }
 
-    /// Waits until it has no [tenure](Self::tenure).
+    /// Waits until it has no [tenure](Self::resume_state).
     pub(crate) async fn taken(&self) {
         if self.state.clone().wait_for(|state| matches!(state, Holding::Lost(None))).await.is_err()
         {
@@ -261,14 +262,14 @@ impl ReopeningVolume {
     }
 
     /// `None` if its users cannot go on in any process.
-    pub(crate) fn tenure(&self) -> Option<Tenure> {
+    pub(crate) fn resume_state(&self) -> Option<ResumeState> {
         match &*self.state.borrow() {
             Holding::Open(volume) => Some(match volume.taken_ms() {
-                Some(taken_ms) => Tenure::Snapshot { taken_ms },
-                None => Tenure::Writer(volume.epoch()),
+                Some(taken_ms) => ResumeState::Snapshot { taken_ms },
+                None => ResumeState::Writer(volume.epoch()),
             }),
-            Holding::HandedOver(epoch) => Some(Tenure::HandedOver(*epoch)),
-            Holding::Lost(tenure) => *tenure,
+            Holding::HandedOver(epoch) => Some(ResumeState::HandedOver(*epoch)),
+            Holding::Lost(resume_state) => *resume_state,
         }
     }
 
@@ -311,10 +312,10 @@ impl ReopeningVolume {
 
     /// Stores everything and frees the lock. Returns the error if the volume has failed.
     pub(crate) async fn close(&self) -> Result<(), Error> {
-        let keeper = self.keeper.lock().take();
+        let task = self.task.lock().take();
         self.closing.token().cancel();
-        let Some(keeper) = keeper else { return Ok(()) };
-        let closed = keeper.await.unwrap_or(Err(Error::Closed));
+        let Some(task) = task else { return Ok(()) };
+        let closed = task.await.unwrap_or(Err(Error::Closed));
         self.gate.close().await;
         closed
     }
@@ -383,8 +384,8 @@ async fn keep(
         let Some(again) = closing.run_until_cancelled(opening).await else { return closed };
         let again = match again {
             Ok(again) => again,
-            Err(tenure) => {
-                state.send_replace(Holding::Lost(tenure));
+            Err(resume_state) => {
+                state.send_replace(Holding::Lost(resume_state));
                 return closed;
             }
         };

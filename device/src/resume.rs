@@ -4,7 +4,7 @@ use torus_blockstore::VolumeId;
 use torus_metadata_core::{Queries, Volume};
 use torus_volume::OpenError;
 
-use crate::{Device, Devices, Position, Tenure};
+use crate::{Device, Devices, Position, ResumeState};
 
 impl Devices {
     /// Opens the device that was at this position under the name `name`. Its volume may have been renamed. `opened` gets
@@ -22,7 +22,7 @@ impl Devices {
         let before = self.find(position.volume).await?.ok_or_else(outdated)?;
         let mut opener = self.opener.clone();
         // If nobody has had the volume since it was closed, it does not matter which journal this process has.
-        opener.options.must_be_whole = matches!(position.tenure, Tenure::Writer(epoch)
+        opener.options.must_be_whole = matches!(position.tenure, ResumeState::Writer(epoch)
             if epoch != before.epoch || !before.windows.is_empty());
         let current_name = match name.split_once('@') {
             Some((_, snapshot)) => format!("{}@{snapshot}", before.name),
@@ -47,10 +47,10 @@ impl Devices {
 
     async fn continues(&self, device: &Device, position: Position) -> Result<bool, OpenError> {
         let is_unbroken = match position.tenure {
-            Tenure::Snapshot { taken_ms } => device.taken_ms() == Some(taken_ms),
+            ResumeState::Snapshot { taken_ms } => device.taken_ms() == Some(taken_ms),
             // Somebody else may have opened it here, without asking whether it is whole.
-            Tenure::Writer(epoch) if epoch < device.whole_since() => false,
-            Tenure::Writer(epoch) | Tenure::HandedOver(epoch) => {
+            ResumeState::Writer(epoch) if epoch < device.whole_since() => false,
+            ResumeState::Writer(epoch) | ResumeState::HandedOver(epoch) => {
                 let now = self.find(position.volume).await?;
                 now.is_some_and(|now| now.continuous_since <= Some(epoch))
             }

@@ -1,4 +1,4 @@
-//! Whether a store can be relied on. `disk` and `stamp` determine that, and the keeper acts on it.
+//! Whether a store can be relied on. `disk` and `stamp` determine that, and the store service acts on it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,7 +8,7 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use crate::Refusal;
 
-/// A disk operation that a background task asks the keeper to perform.
+/// A disk operation that a background task asks the store service to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attempt {
     Read,
@@ -67,14 +67,14 @@ impl Usability {
 }
 
 /// The stamp of a store, and whether it was checked against the metadata.
-pub(crate) struct Standing {
+pub(crate) struct StampState {
     /// The stamp that is on the disk.
     pub(crate) stamp: AtomicU64,
     is_checked: AtomicBool,
     pub(crate) promised: Notify,
 }
 
-impl Standing {
+impl StampState {
     pub(crate) fn new(stamp: u64, is_checked: bool) -> Self {
         Self { stamp: stamp.into(), is_checked: is_checked.into(), promised: Notify::new() }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
-use crate::{Attempt, Keeper, Refusal, Stall};
+use crate::{Attempt, Refusal, Stall, StoreService};
 
 /// The pause between two attempts.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -20,18 +20,18 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for a sync, which may have to write much data first.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Watches the disk of `keeper`. `attempt` must call [`Keeper::attempt`], and wait while the disk hangs.
+/// Watches the disk of `service`. `attempt` must call [`StoreService::attempt`], and wait while the disk hangs.
 pub(crate) async fn watch(
-    keeper: &Keeper,
+    service: &StoreService,
     attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>>,
 ) {
-    let attempt = |kind| keeper.time_check(kind, attempt(kind));
+    let attempt = |kind| service.time_check(kind, attempt(kind));
     loop {
-        let read = within(READ_TIMEOUT, attempt(Attempt::Read), keeper).await;
+        let read = within(READ_TIMEOUT, attempt(Attempt::Read), service).await;
         if read.is_err() {
-            keeper.usability().set(Some(Stall::Unreadable));
-        } else if within(SYNC_TIMEOUT, attempt(Attempt::Sync), keeper).await.is_ok() {
-            keeper.usability().set(None);
+            service.usability().set(Some(Stall::Unreadable));
+        } else if within(SYNC_TIMEOUT, attempt(Attempt::Sync), service).await.is_ok() {
+            service.usability().set(None);
         }
         sleep(INTERVAL).await;
     }
@@ -41,13 +41,13 @@ pub(crate) async fn watch(
 async fn within(
     limit: Duration,
     attempt: impl Future<Output = Result<(), Refusal>>,
-    keeper: &Keeper,
+    service: &StoreService,
 ) -> Result<(), Refusal> {
     let mut attempt = std::pin::pin!(attempt);
     if let Ok(ended) = timeout(limit, &mut attempt).await {
         return ended;
     }
-    keeper.usability().set(Some(Stall::Silent));
+    service.usability().set(Some(Stall::Silent));
     attempt.await
 }
 
@@ -64,16 +64,16 @@ mod tests {
     use crate::testing::FaultyStore;
 
     /// Waits for a change of the stall, and returns it with the seconds that have passed.
-    async fn change(keeper: &Keeper, is_stalled: bool) -> (Option<Stall>, u64) {
+    async fn change(service: &StoreService, is_stalled: bool) -> (Option<Stall>, u64) {
         let began = Instant::now();
-        keeper.usability().wait_until(is_stalled).await;
-        (keeper.stall(), began.elapsed().as_secs())
+        service.usability().wait_until(is_stalled).await;
+        (service.stall(), began.elapsed().as_secs())
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_disk_is_not_used_while_it_hangs_or_cannot_read() {
         let store = FaultyStore::new(3);
-        let keeper = Keeper::new(Arc::clone(&store) as _, Arc::new(FenceTable::in_memory()));
+        let service = StoreService::new(Arc::clone(&store) as _, Arc::new(FenceTable::in_memory()));
         let (hung, go_on) = tokio::sync::watch::channel(None);
         let fails = Arc::new(AtomicBool::new(false));
         let attempt = |attempt: Attempt| {
@@ -87,23 +87,23 @@ mod tests {
         };
         let test = async {
             hung.send_replace(Some(Attempt::Read));
-            assert_eq!(change(&keeper, true).await, (Some(Stall::Silent), 10));
-            assert!(!keeper.is_usable());
+            assert_eq!(change(&service, true).await, (Some(Stall::Silent), 10));
+            assert!(!service.is_usable());
             hung.send_replace(None);
-            assert_eq!(change(&keeper, false).await, (None, 0));
+            assert_eq!(change(&service, false).await, (None, 0));
             hung.send_replace(Some(Attempt::Sync));
-            assert_eq!(change(&keeper, true).await, (Some(Stall::Silent), 65));
+            assert_eq!(change(&service, true).await, (Some(Stall::Silent), 65));
             hung.send_replace(None);
-            assert_eq!(change(&keeper, false).await, (None, 0));
+            assert_eq!(change(&service, false).await, (None, 0));
             fails.store(true, Ordering::Relaxed);
-            assert_eq!(change(&keeper, true).await, (Some(Stall::Unreadable), 5));
+            assert_eq!(change(&service, true).await, (Some(Stall::Unreadable), 5));
             fails.store(false, Ordering::Relaxed);
-            assert_eq!(change(&keeper, false).await, (None, 5));
+            assert_eq!(change(&service, false).await, (None, 5));
         };
         tokio::select! {
             biased;
             () = test => {}
-            () = watch(&keeper, attempt) => unreachable!("it never ends"),
+            () = watch(&service, attempt) => unreachable!("it never ends"),
         }
     }
 }

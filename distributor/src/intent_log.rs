@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use torus_base::{Backoff, until_ok};
 use torus_metadata_core::{FeatureLevel, MetadataService, Queries};
 
-use crate::{Attempt, Keeper, Refusal};
+use crate::{Attempt, Refusal, StoreService};
 
 /// The longest pause between write-backs. With many flushes, a half-full log triggers one sooner.
 const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(3);
@@ -16,9 +16,9 @@ const LEVEL_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::fro
 /// The pause after the file system had no room for the log.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Starts the intent log and writes it back, forever. `attempt` must call [`Keeper::attempt`].
+/// Starts the intent log and writes it back, forever. `attempt` must call [`StoreService::attempt`].
 pub(crate) async fn tend_log(
-    keeper: &Keeper,
+    service: &StoreService,
     metadata: &dyn MetadataService,
     attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>>,
 ) {
@@ -31,7 +31,7 @@ pub(crate) async fn tend_log(
     let start = async {
         wait_for(FeatureLevel::INTENT_LOG).await;
         let mut was_full = false;
-        // The keeper logs other errors.
+        // The store service logs other errors.
         let warn = |refusal| {
             if refusal == Refusal::Full && !std::mem::replace(&mut was_full, true) {
                 tracing::warn!(
@@ -49,8 +49,8 @@ pub(crate) async fn tend_log(
     };
     let write_back = async {
         loop {
-            let _ = timeout(WRITE_BACK_INTERVAL, keeper.write_back_due()).await;
-            // On an error, the keeper logs it and marks the store as failed.
+            let _ = timeout(WRITE_BACK_INTERVAL, service.write_back_due()).await;
+            // On an error, the store service logs it and marks the store as failed.
             drop(attempt(Attempt::WriteBack).await);
         }
     };

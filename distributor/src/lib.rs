@@ -7,7 +7,7 @@
 //! - The placement of a block depends only on the ring (`ring`).
 //! - Data that was acknowledged as durable is on the disks of all requested peers (`write`,
 //!   `server`).
-//! - After a fence is acknowledged, the peer accepts no writes of older epochs (`keeper`).
+//! - After a fence is acknowledged, the peer accepts no writes of older epochs (`service`).
 //! - A store that has gone back in time past its last stamp is noticed before it serves writers or recoveries (`stamp`).
 //! - A read fails only after all peers that may have the block were tried (`pool`).
 //! - No copy is deleted because a peer did not answer (`rebalance`).
@@ -27,14 +27,14 @@ mod space;
 
 mod condition;
 mod counters;
-mod keeper;
 mod load;
 mod outbox;
 mod server;
+mod service;
 
 mod hedge;
 mod intent_log;
-mod judge;
+mod outliers;
 mod parts;
 mod peers;
 mod pool;
@@ -54,7 +54,6 @@ pub use condition::{Attempt, Stall};
 pub use counters::{Count, StoreCounters, Traffic};
 pub use error::{FrameError, PeerError, Refusal};
 pub use homes::HomePlanner;
-pub use keeper::{Due, Keeper};
 pub use parts::{Part, Parts};
 pub use paths::PathProber;
 pub use peers::{Health, HealthMap, OpenRequests, PeerFuture, Peers, Purpose, TcpPeers};
@@ -65,5 +64,10 @@ pub use rebalance::{REBALANCE_WORKER, Rebalancer, StoreWork};
 pub use ring::Placer;
 pub use ring::balance::Balancer;
 pub use server::{Identity, PeerServer, ServeError, refuse};
+pub use service::{Due, StoreService};
 pub use session::PeerSession;
 pub use space::{Usage, reserve_blocks};
+
+// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::StoreService as Keeper;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep_until};
-use torus_base::{Run, Setback, Worker, chain};
+use torus_base::{Run, Worker, WorkerError, chain};
 use torus_blockstore::PeerId;
 use torus_metadata_core::{FeatureLevel, Peer, Presence, Queries, Report, View, host_of};
 
@@ -62,7 +62,7 @@ impl Worker for PathProber {
         sleep_until(self.next).await;
     }
 
-    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
         let targets = self.targets();
         let interval =
             INTERVAL_PER_HOST.saturating_mul(targets.len().try_into().unwrap_or(u32::MAX));
@@ -71,10 +71,12 @@ impl Worker for PathProber {
             return Ok(());
         }
         // Errors only postpone the run. After a failed run, the next probes would come late.
-        let postponed = |error| Setback::Postponed(chain(&error));
+        let postponed = |error| WorkerError::Postponed(chain(&error));
         if self.level < FeatureLevel::SYMPTOMS {
             self.level = self.view.service().level().await.map_err(postponed)?;
-            self.level.require(FeatureLevel::SYMPTOMS).map_err(|_| Setback::until_upgraded())?;
+            self.level
+                .require(FeatureLevel::SYMPTOMS)
+                .map_err(|_| WorkerError::until_upgraded())?;
         }
         self.paths.retain(|target, _| targets.contains(target));
         targets.into_iter().for_each(|target| _ = self.paths.entry(target).or_default());

@@ -4,7 +4,7 @@
 //! and flushes continue while the service is unavailable. It holds no locks while it waits.
 
 mod coded;
-mod judging;
+mod detection;
 mod place;
 mod read;
 mod read_many;
@@ -29,7 +29,7 @@ use torus_metadata_core::{PeerMap, RingVersion, View};
 
 use self::replicate::{Answer, Change};
 use crate::hedge::{Budget, Miss};
-use crate::judge::Judge;
+use crate::outliers::OutlierDetector;
 use crate::protocol::LIST_MAX;
 use crate::rings::Rings;
 use crate::{Health, PeerError, Peers, Refusal, Request, Response};
@@ -49,7 +49,7 @@ struct Shared {
     peers: Arc<dyn Peers>,
     view: View,
     rings: Rings,
-    judge: Mutex<Judge>,
+    outliers: Mutex<OutlierDetector>,
     hedges: Budget,
     sources: Mutex<read_many::Sources>,
 }
@@ -62,7 +62,7 @@ impl Distributor {
             peers,
             rings: Rings::new(view.clone()),
             view,
-            judge: Mutex::default(),
+            outliers: Mutex::default(),
             hedges: Budget::default(),
             sources: Mutex::default(),
         };

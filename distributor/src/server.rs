@@ -34,11 +34,11 @@ use torus_metadata_core::{ConnectedUser, Stopwatch, View};
 use uuid::Uuid;
 
 use crate::counters::Traffic;
-use crate::keeper::{Due, Keeper};
 use crate::outbox::Outbox;
 use crate::server::connection::ReplyTo;
 use crate::server::read_queue::{ReadQueue, Turn};
 use crate::server::syncer::{Syncer, Waiter};
+use crate::service::{Due, StoreService};
 use crate::{PeerError, Refusal, Request, Response};
 
 /// The identity of a server.
@@ -58,7 +58,7 @@ pub struct PeerServer {
 
 struct Inner {
     identity: Identity,
-    keeper: Arc<Keeper>,
+    service: Arc<StoreService>,
     syncer: Syncer,
     reads: Mutex<ReadQueue<(Request, Responder)>>,
     /// The view, for the addresses of the peers to which connections are forwarded.
@@ -85,12 +85,12 @@ impl PeerServer {
         store: Arc<dyn BlockStore>,
         fences: Arc<FenceTable>,
     ) -> std::io::Result<Self> {
-        let keeper = Arc::new(Keeper::new(store, fences));
-        let syncer = Syncer::start(Arc::clone(&keeper))?;
-        let (runtime, stop) = (Handle::current(), keeper.failed().child_token());
+        let service = Arc::new(StoreService::new(store, fences));
+        let syncer = Syncer::start(Arc::clone(&service))?;
+        let (runtime, stop) = (Handle::current(), service.failed().child_token());
         let traffic = Default::default();
         let (reads, view) = (Mutex::new(ReadQueue::new()), OnceLock::new());
-        let inner = Inner { identity, keeper, syncer, reads, view, runtime, traffic, stop };
+        let inner = Inner { identity, service, syncer, reads, view, runtime, traffic, stop };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -99,9 +99,14 @@ impl PeerServer {
         self.inner.identity
     }
 
-    /// The keeper, which executes the requests.
-    pub fn keeper(&self) -> &Arc<Keeper> {
-        &self.inner.keeper
+    /// The store service, which executes the requests.
+    pub fn service(&self) -> &Arc<StoreService> {
+        &self.inner.service
+    }
+
+    #[doc(hidden)]
+    pub fn keeper(&self) -> &Arc<StoreService> {
+        self.service()
     }
 
     /// The traffic of other daemons, and that of users. Without TLS, every client counts as a daemon.
@@ -151,7 +156,7 @@ impl PeerServer {
     /// Executes a request on the right thread. Returns a handle for an append on the blocking pool.
     /// The connection must wait for it before its next request, to preserve the order.
     fn dispatch(&self, request: Request, responder: Responder) -> Option<JoinHandle<()>> {
-        if !self.keeper().is_usable() {
+        if !self.service().is_usable() {
             responder.unusable();
             return None;
         }
@@ -161,7 +166,7 @@ impl PeerServer {
         }
         let in_place = match &request {
             Request::Seal { block, epoch, seal } => {
-                self.keeper().can_seal_at_once(*block, *epoch, *seal)
+                self.service().can_seal_at_once(*block, *epoch, *seal)
             }
             Request::Append(append) => {
                 matches!(responder, Responder::Local(_)) || !uses_direct_io(append)
@@ -172,14 +177,14 @@ impl PeerServer {
             | Request::Probe { .. } => true,
             Request::State(query) => !query.verify,
             Request::Read { block, ranges } => {
-                if let Some(read) = self.inner.keeper.read_cached(*block, ranges).transpose() {
+                if let Some(read) = self.inner.service.read_cached(*block, ranges).transpose() {
                     responder.reply(read.map(Response::Data));
                     return None;
                 }
                 false
             }
             Request::ReadMany(ranges) => {
-                if let Some(read) = self.inner.keeper.read_many(ranges, true).transpose() {
+                if let Some(read) = self.inner.service.read_many(ranges, true).transpose() {
                     responder.reply(read.map(Response::Data));
                     return None;
                 }
@@ -215,7 +220,7 @@ impl PeerServer {
                 while let Some(((request, responder), turn)) = next {
                     let blocks = request.blocks_read().map_or(1, |(_, blocks)| blocks);
                     let took = server.execute_and_send(request, responder) / blocks;
-                    server.keeper().record_read(took);
+                    server.service().record_read(took);
                     server.inner.reads.lock().done(turn, took);
                     next = server.next_read();
                     server.start_reads();
@@ -243,16 +248,18 @@ impl PeerServer {
         let is_of_client =
             matches!(request, Request::Append(_) | Request::Read { .. } | Request::ReadMany(_));
         let waits_since = is_of_client.then(Instant::now);
-        let result = self.inner.keeper.execute(request);
+        let result = self.inner.service.execute(request);
         match (&result, stopwatch) {
-            (Ok(_), Some(stopwatch)) => self.keeper().counters().writes.record(stopwatch.elapsed()),
-            (Err(Refusal::Disk), _) => self.keeper().counters().errors += 1,
+            (Ok(_), Some(stopwatch)) => {
+                self.service().counters().writes.record(stopwatch.elapsed())
+            }
+            (Err(Refusal::Disk), _) => self.service().counters().errors += 1,
             _ => {}
         }
         responder.release_payload();
         match result {
             Ok((response, Due::Now)) => {
-                waits_since.inspect(|since| self.keeper().client_load.add_wait(since.elapsed()));
+                waits_since.inspect(|since| self.service().client_load.add_wait(since.elapsed()));
                 responder.reply(Ok(response));
             }
             Ok((response, Due::AfterSync)) => {

@@ -19,7 +19,7 @@ use crate::disk::watch;
 use crate::intent_log::tend_log;
 use crate::rebalance::scrub_progress;
 use crate::stamp::{Stamper, restore_fences};
-use crate::{Keeper, Refusal as PeerRefusal};
+use crate::{Refusal as PeerRefusal, StoreService};
 
 /// A peer that is silent for this long counts as absent.
 const TTL: Duration = Duration::from_secs(5);
@@ -34,30 +34,34 @@ pub struct PeerSession {
 
 impl PeerSession {
     /// Keeps a session of `peer`, which must be registered. Must be called on a tokio runtime.
-    pub fn start(peer: PeerId, keeper: Arc<Keeper>, metadata: Arc<dyn MetadataService>) -> Self {
-        let watched = Arc::clone(&keeper);
-        Self::start_over(peer, keeper, metadata, move |attempt| {
-            let keeper = Arc::clone(&watched);
-            let attempting = spawn_blocking(move || keeper.attempt(attempt));
+    pub fn start(
+        peer: PeerId,
+        service: Arc<StoreService>,
+        metadata: Arc<dyn MetadataService>,
+    ) -> Self {
+        let watched = Arc::clone(&service);
+        Self::start_over(peer, service, metadata, move |attempt| {
+            let service = Arc::clone(&watched);
+            let attempting = spawn_blocking(move || service.attempt(attempt));
             // It can only fail at shutdown.
             async { attempting.await.unwrap_or(Err(PeerRefusal::ShuttingDown)) }.boxed()
         })
     }
 
-    /// Like [`start`](Self::start), for simulated disks. `attempt` must call [`Keeper::attempt`].
+    /// Like [`start`](Self::start), for simulated disks. `attempt` must call [`StoreService::attempt`].
     pub fn start_over(
         peer: PeerId,
-        keeper: Arc<Keeper>,
+        service: Arc<StoreService>,
         metadata: Arc<dyn MetadataService>,
         attempt: impl Fn(Attempt) -> BoxFuture<'static, Result<(), PeerRefusal>> + Send + Sync + 'static,
     ) -> Self {
         let task = tokio::spawn(async move {
             let all = join3(
-                watch(&keeper, &attempt),
-                attend(peer, &keeper, &*metadata, &attempt),
-                tend_log(&keeper, &*metadata, &attempt),
+                watch(&service, &attempt),
+                attend(peer, &service, &*metadata, &attempt),
+                tend_log(&service, &*metadata, &attempt),
             );
-            keeper.failed().run_until_cancelled(all).await;
+            service.failed().run_until_cancelled(all).await;
         });
         Self { _task: AbortOnDropHandle::new(task) }
     }
@@ -66,23 +70,23 @@ impl PeerSession {
 /// Keeps the peer's session open. Returns when the peer was removed from the cluster.
 async fn attend(
     peer: PeerId,
-    keeper: &Keeper,
+    service: &StoreService,
     metadata: &dyn MetadataService,
     attempt: &(dyn Fn(Attempt) -> BoxFuture<'static, Result<(), PeerRefusal>> + Sync),
 ) {
     let ttl_ms = u32::try_from(TTL.as_millis()).unwrap_or(u32::MAX);
-    restore_fences(keeper, metadata, attempt).await;
+    restore_fences(service, metadata, attempt).await;
     loop {
-        keeper.usability().wait_until(false).await;
+        service.usability().wait_until(false).await;
         match metadata.execute(Command::OpenPeerSession { peer, ttl_ms }).await {
             Ok(Applied { outcome: Outcome::Session(session), .. }) => {
-                let stamper = Stamper { session, keeper, metadata, attempt };
+                let stamper = Stamper { session, service, metadata, attempt };
                 tokio::select! {
                     biased;
-                    () = keep(session, peer, keeper, metadata) => {
+                    () = keep(session, peer, service, metadata) => {
                         tracing::info!("the session of this peer has expired; opening a new one");
                     }
-                    () = keeper.stalled() => {}
+                    () = service.stalled() => {}
                     () = stamper.run() => {}
                 }
                 continue;
@@ -92,7 +96,9 @@ async fn attend(
                 return;
             }
             // A new cluster gets its level only when all members answer. Before that it has no stamps to check.
-            Err(MetadataError::Refused(Refusal::Level { .. })) => keeper.standing.set_checked(true),
+            Err(MetadataError::Refused(Refusal::Level { .. })) => {
+                service.stamp_state.set_checked(true)
+            }
             // Usually the metadata service has no majority.
             other => tracing::debug!(?other, "cannot open a session for this peer"),
         }
@@ -101,10 +107,15 @@ async fn attend(
 }
 
 /// Renews a session until it has ended.
-async fn keep(session: SessionId, peer: PeerId, keeper: &Keeper, metadata: &dyn MetadataService) {
+async fn keep(
+    session: SessionId,
+    peer: PeerId,
+    service: &StoreService,
+    metadata: &dyn MetadataService,
+) {
     loop {
         sleep(TTL / 4).await;
-        let report = Report::Scrub(peer, scrub_progress(keeper));
+        let report = Report::Scrub(peer, scrub_progress(service));
         match metadata.renew(Some(session), Some(report)).await {
             Ok(()) => {}
             Err(MetadataError::Refused(_)) => return,

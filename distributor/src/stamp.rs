@@ -21,7 +21,7 @@ use torus_metadata_core::{
     SessionId,
 };
 
-use crate::{Attempt, Keeper, Refusal};
+use crate::{Attempt, Refusal, StoreService};
 
 /// The time between two stamps of a busy store. Each stamp costs a commit.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Keeps the stamp of a store during one session.
 pub(crate) struct Stamper<'a> {
     pub(crate) session: SessionId,
-    pub(crate) keeper: &'a Keeper,
+    pub(crate) service: &'a StoreService,
     pub(crate) metadata: &'a dyn MetadataService,
     pub(crate) attempt: &'a (dyn Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>> + Sync),
 }
@@ -41,30 +41,30 @@ pub(crate) struct Stamper<'a> {
 impl Stamper<'_> {
     /// Checks the store, and then raises its stamp whenever that is due. Returns when the store needs another check.
     pub(crate) async fn run(&self) {
-        let standing = &self.keeper.standing;
-        let mut stamp = standing.stamp.load(Ordering::Acquire);
+        let stamp_state = &self.service.stamp_state;
+        let mut stamp = stamp_state.stamp.load(Ordering::Acquire);
         let known = persist(|| self.record(stamp)).await;
         if known > stamp {
             self.catch_up().await;
             stamp = known;
         }
-        standing.set_checked(true);
+        stamp_state.set_checked(true);
         // A token bucket: the time at which the stamps so far would have been made without bursts.
         let mut paid_until = Instant::now();
         // The first stamp covers promises that the last session has left without one.
         loop {
             stamp += 1;
-            // The keeper logs each error.
+            // The store service logs each error.
             until_ok(INTERVAL, || (self.attempt)(Attempt::Stamp(stamp)), drop).await;
-            standing.stamp.store(stamp, Ordering::Release);
+            stamp_state.stamp.store(stamp, Ordering::Release);
             if persist(|| self.record(stamp)).await > stamp {
                 // The process was restored from a snapshot together with its store, and its session has survived.
-                return standing.set_checked(false);
+                return stamp_state.set_checked(false);
             }
             paid_until = paid_until.max(Instant::now()) + INTERVAL;
             let debt = paid_until.saturating_duration_since(Instant::now());
             sleep(debt.saturating_sub(INTERVAL * BURST).max(PAUSE)).await;
-            standing.promised.notified().await;
+            stamp_state.promised.notified().await;
         }
     }
 
@@ -84,13 +84,13 @@ impl Stamper<'_> {
             "the store has gone back in time, as if its disk was restored from an older copy; \
              recoveries do not rely on this peer until it has caught up"
         );
-        self.keeper.standing.set_checked(false);
+        self.service.stamp_state.set_checked(false);
         let mut volumes = persist(|| self.metadata.volumes()).await.volumes;
         volumes.retain(|_, volume| volume.epoch > Epoch(0));
         for volume in volumes.values() {
             persist(|| (self.attempt)(Attempt::Fence(volume.id, volume.epoch))).await;
         }
-        self.keeper.standing.set_checked(true);
+        self.service.stamp_state.set_checked(true);
         for &volume in volumes.keys() {
             persist(|| async move {
                 match self.metadata.execute(Command::MarkUnswept(volume)).await {
@@ -106,17 +106,17 @@ impl Stamper<'_> {
 /// Restores lost fences from the epochs in the metadata. No writer has a later epoch, so every writer that was fenced
 /// stays fenced. Nothing else was lost, so recoveries can rely on the store afterwards.
 pub(crate) async fn restore_fences(
-    keeper: &Keeper,
+    service: &StoreService,
     metadata: &dyn MetadataService,
     attempt: &(dyn Fn(Attempt) -> BoxFuture<'static, Result<(), Refusal>> + Sync),
 ) {
-    if keeper.fences.is_complete() {
+    if service.fences.is_complete() {
         return;
     }
     for volume in persist(|| metadata.volumes()).await.volumes.values() {
-        keeper.fences.learn(volume.id, volume.epoch);
+        service.fences.learn(volume.id, volume.epoch);
     }
-    // The keeper logs each error.
+    // The store service logs each error.
     until_ok(INTERVAL, || attempt(Attempt::StoreFences), drop).await;
     tracing::info!("the fences were restored from the metadata");
 }

@@ -96,7 +96,7 @@ enum WhenFull {
 
 impl Options {
     /// How long I/O waits for a process that serves the device.
-    fn patience(&self) -> Option<Duration> {
+    fn time_limit(&self) -> Option<Duration> {
         self.io_timeout.map(|seconds| Duration::from_secs(seconds.into()))
     }
 }

@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{Epoch, VolumeId};
-use torus_device::{Device, Position, Tenure};
+use torus_device::{Device, Position, ResumeState};
 
 /// Later versions must be able to read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -13,11 +13,11 @@ pub(crate) struct Token {
     #[n(1)]
     pub(crate) volume: u64,
     #[n(2)]
-    standing: Standing,
+    state: StoredState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-enum Standing {
+enum StoredState {
     /// All its requests fail.
     #[n(0)]
     Outdated,
@@ -31,13 +31,13 @@ enum Standing {
 
 impl Token {
     pub(crate) fn new(device: &Device, size: u64) -> Self {
-        let standing = match device.position().map(|position| position.tenure) {
-            None => Standing::Outdated,
-            Some(Tenure::Writer(epoch)) => Standing::Writer(epoch),
-            Some(Tenure::HandedOver(epoch)) => Standing::HandedOver(epoch),
-            Some(Tenure::Snapshot { taken_ms }) => Standing::Snapshot(taken_ms),
+        let state = match device.position().map(|position| position.tenure) {
+            None => StoredState::Outdated,
+            Some(ResumeState::Writer(epoch)) => StoredState::Writer(epoch),
+            Some(ResumeState::HandedOver(epoch)) => StoredState::HandedOver(epoch),
+            Some(ResumeState::Snapshot { taken_ms }) => StoredState::Snapshot(taken_ms),
         };
-        Self { size, volume: device.id().get(), standing }
+        Self { size, volume: device.id().get(), state }
     }
 
     pub(crate) fn to_bytes(self) -> Vec<u8> {
@@ -46,15 +46,15 @@ impl Token {
 
     /// The token of the same connection, once all its requests fail.
     pub(crate) fn outdated(self) -> Self {
-        Self { standing: Standing::Outdated, ..self }
+        Self { state: StoredState::Outdated, ..self }
     }
 
     pub(crate) fn position(self) -> Option<Position> {
-        let tenure = match self.standing {
-            Standing::Outdated => return None,
-            Standing::Writer(epoch) => Tenure::Writer(epoch),
-            Standing::HandedOver(epoch) => Tenure::HandedOver(epoch),
-            Standing::Snapshot(taken_ms) => Tenure::Snapshot { taken_ms },
+        let tenure = match self.state {
+            StoredState::Outdated => return None,
+            StoredState::Writer(epoch) => ResumeState::Writer(epoch),
+            StoredState::HandedOver(epoch) => ResumeState::HandedOver(epoch),
+            StoredState::Snapshot(taken_ms) => ResumeState::Snapshot { taken_ms },
         };
         Some(Position { volume: VolumeId::new(self.volume)?, tenure })
     }
@@ -66,13 +66,13 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        for (standing, bytes) in [
-            (Standing::Outdated, &b"\x83\x05\x06\x82\x00\x80"[..]),
-            (Standing::Writer(Epoch(7)), b"\x83\x05\x06\x82\x01\x81\x07"),
-            (Standing::HandedOver(Epoch(7)), b"\x83\x05\x06\x82\x02\x81\x07"),
-            (Standing::Snapshot(7), b"\x83\x05\x06\x82\x03\x81\x07"),
+        for (state, bytes) in [
+            (StoredState::Outdated, &b"\x83\x05\x06\x82\x00\x80"[..]),
+            (StoredState::Writer(Epoch(7)), b"\x83\x05\x06\x82\x01\x81\x07"),
+            (StoredState::HandedOver(Epoch(7)), b"\x83\x05\x06\x82\x02\x81\x07"),
+            (StoredState::Snapshot(7), b"\x83\x05\x06\x82\x03\x81\x07"),
         ] {
-            let token = Token { size: 5, volume: 6, standing };
+            let token = Token { size: 5, volume: 6, state };
             assert_eq!(token.to_bytes(), bytes);
             assert_eq!(minicbor::decode::<Token>(bytes).unwrap(), token);
         }

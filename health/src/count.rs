@@ -4,9 +4,9 @@ use torus_blockstore::PeerId;
 use torus_metadata_core::{Candidates, Census, Findings, Gap, Margin, Volume};
 use torus_volume::BlockBits;
 
-use crate::roll::Roll;
+use crate::poll::PeerPoll;
 use crate::tally::Tally;
-use crate::verdict::{Verdict, judge};
+use crate::verdict::{VolumeHealth, judge};
 
 /// A census, and the sets of blocks that it was derived from.
 #[derive(Debug, Default)]
@@ -26,13 +26,13 @@ pub struct Count {
 
 impl Count {
     /// Builds the census from a tally. Flawed blocks that are no longer `needed` are ignored.
-    pub(crate) fn new(roll: &Roll, volume: &Volume, tally: Tally, needed: &BlockBits) -> Self {
-        let planned = planned(roll, volume);
+    pub(crate) fn new(poll: &PeerPoll, volume: &Volume, tally: Tally, needed: &BlockBits) -> Self {
+        let planned = planned(poll, volume);
         let census = Census {
-            revision: roll.revision,
-            ring: roll.placer.version(),
-            silent: roll.silent(),
-            strays: &tally.holders - &roll.situation.members_for(volume),
+            revision: poll.revision,
+            ring: poll.placer.version(),
+            silent: poll.silent(),
+            strays: &tally.holders - &poll.situation.members_for(volume),
             margin: planned.weakest(tally.margin.unwrap_or(planned)),
             ..Census::default()
         };
@@ -43,15 +43,15 @@ impl Count {
             *blocks = blocks.iter().filter(|block| needed.contains(*block)).collect();
         }
         flawed.retain(|_, blocks| !blocks.is_empty());
-        let nowhere = flawed.iter().filter(|(standing, _)| standing.is_nowhere);
+        let nowhere = flawed.iter().filter(|(health, _)| health.is_nowhere);
         let nowhere: BlockBits = nowhere.flat_map(|(_, blocks)| blocks.iter()).collect();
         let known = volume.census().cloned().unwrap_or_default();
         // After a restore of the metadata, a forwarding that is not recovered yet may have replaced the missing blocks.
-        let is_sure = roll.is_complete() && volume.compaction.lost_after.is_none();
+        let is_sure = poll.is_complete() && volume.compaction.lost_after.is_none();
         let (lost, remains) =
             if is_sure { (nowhere.digest(), tally.remains) } else { (known.lost, known.remains) };
         let is_known = nowhere.digest() == lost;
-        let has_remains = volume.trashed.is_some() || remains.iter().all(|peer| roll.counts(*peer));
+        let has_remains = volume.trashed.is_some() || remains.iter().all(|peer| poll.counts(*peer));
         // Before level 10, no loss is recorded.
         let may_have_loss = volume.findings.as_ref().is_none_or(|it| it.loss.is_some());
         // Most pages of a damaged copy are intact, so a block is not lost while a peer with such a copy is down.
@@ -59,35 +59,35 @@ impl Count {
         if !nowhere.is_empty() {
             (count.census.lost, count.census.remains) = (lost, remains);
         }
-        for (standing, blocks) in flawed {
-            if standing.is_nowhere && is_lost(standing.gap) {
+        for (health, blocks) in flawed {
+            if health.is_nowhere && is_lost(health.gap) {
                 count.lost.extend(blocks.iter());
                 continue;
             }
-            count.waiting.extend(blocks.iter().filter(|_| standing.margin.is_none()));
-            count.add_gap(standing.gap, standing.margin, standing.awaited);
+            count.waiting.extend(blocks.iter().filter(|_| health.margin.is_none()));
+            count.add_gap(health.gap, health.margin, health.awaited);
         }
         count
     }
 
-    /// Judges the volume by this census and the cluster state of `roll`.
-    pub fn verdict(&self, roll: &Roll, volume: &Volume) -> Verdict {
+    /// Judges the volume by this census and the cluster state of `poll`.
+    pub fn verdict(&self, poll: &PeerPoll, volume: &Volume) -> VolumeHealth {
         let findings = Findings {
             census: self.census.clone(),
             loss: volume.loss().cloned(),
             ..Findings::default()
         };
-        judge(&roll.situation, [&Volume { findings: Some(Box::new(findings)), ..volume.clone() }])
+        judge(&poll.situation, [&Volume { findings: Some(Box::new(findings)), ..volume.clone() }])
             .remove(0)
     }
 
     /// Adds the peers of a block of the log that may still be written. A recovery needs one of them.
-    pub(crate) fn add_log_end(&mut self, roll: &Roll, volume: &Volume, peers: &[PeerId]) {
+    pub(crate) fn add_log_end(&mut self, poll: &PeerPoll, volume: &Volume, peers: &[PeerId]) {
         // A recovery does not wait for a peer that was given up.
-        let registered = peers.iter().filter_map(|peer| roll.situation.peer(*peer));
-        let (up, down): (Vec<_>, Vec<_>) = registered.partition(|peer| roll.serves_logs(peer.id));
+        let registered = peers.iter().filter_map(|peer| poll.situation.peer(*peer));
+        let (up, down): (Vec<_>, Vec<_>) = registered.partition(|peer| poll.serves_logs(peer.id));
         let reliable = up.iter().filter(|peer| !peer.is_behind_with(volume)).map(|peer| peer.id);
-        let margin = roll.situation.machines.margin_of(reliable.collect(), 1);
+        let margin = poll.situation.machines.margin_of(reliable.collect(), 1);
         self.census.margin = self.census.margin.weakest(margin.unwrap_or_default());
         self.census.is_log_exposed |= up.len() + down.len() < peers.len();
         // Peers that have gone back in time prove where the log ends only if all peers of the block answer.
@@ -110,11 +110,11 @@ impl Count {
 }
 
 /// The margin of the blocks that will be written or coded before the next census.
-fn planned(roll: &Roll, volume: &Volume) -> Margin {
-    let (ring, machines) = (roll.placer.ring(), &roll.situation.machines);
+fn planned(poll: &PeerPoll, volume: &Volume) -> Margin {
+    let (ring, machines) = (poll.placer.ring(), &poll.situation.machines);
     let layout = volume.layout(ring);
     let mut members = ring.present_in(&layout);
-    members.retain(|peer| roll.counts(*peer));
+    members.retain(|peer| poll.counts(*peer));
     let spare = (layout.copies as usize).saturating_sub(1);
     let of_copies = machines
         .margin_of(members, 1)

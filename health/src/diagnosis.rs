@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use torus_blockstore::{Complaint, PeerId, VolumeId, slow};
-use torus_metadata_core::{Passage, Path, Peer, Symptoms};
+use torus_metadata_core::{HealthReports, LinkState, Path, Peer};
 
 /// Shorter faults are ignored, because a restart can cause them.
 const LASTING_MS: u64 = 10_000;
@@ -19,7 +19,7 @@ const UNEXPLAINED_MS: u64 = 35_000;
 
 /// A peer and the latencies of its disk in microseconds; 0 if unknown.
 #[derive(Clone, Copy, Debug)]
-pub struct Patient<'a> {
+pub struct DiskStats<'a> {
     pub peer: &'a Peer,
     pub recent_sync_micros: u64,
     /// The sync and read latencies, without brief spikes and without the time that large transfers explain.
@@ -29,12 +29,12 @@ pub struct Patient<'a> {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
-    pub peers: BTreeMap<PeerId, Ailment>,
+    pub peers: BTreeMap<PeerId, DiskFault>,
     pub paths: Vec<BadPaths>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ailment {
+pub enum DiskFault {
     SlowSyncs(SlowDisk),
     SlowReads(SlowDisk),
     /// Clients avoid the peer because its recent syncs were slow, although its disk is healthy now.
@@ -64,48 +64,48 @@ impl BadPaths {
     }
 }
 
-pub fn diagnose(patients: &[Patient<'_>], symptoms: &Symptoms) -> Diagnosis {
-    let paths = bad_paths(patients.iter().map(|it| it.peer), symptoms, LASTING_MS);
+pub fn diagnose(disks: &[DiskStats<'_>], symptoms: &HealthReports) -> Diagnosis {
+    let paths = bad_paths(disks.iter().map(|it| it.peer), symptoms, LASTING_MS);
     let [syncs, reads, recent] = [
         slow_disks(
-            patients,
+            disks,
             |it| (it.sync_micros, it.sync_micros.max(it.recent_sync_micros)),
             micros(slow::TOLERATED),
         ),
-        slow_disks(patients, |it| (it.read_micros, it.read_micros), micros(slow::TOLERATED_READ)),
+        slow_disks(disks, |it| (it.read_micros, it.read_micros), micros(slow::TOLERATED_READ)),
         slow_disks(
-            patients,
+            disks,
             |it| (it.recent_sync_micros, it.recent_sync_micros),
             micros(slow::TOLERATED),
         ),
     ];
-    let ailment = |peer: &Peer| {
+    let fault = |peer: &Peer| {
         let is_explained = || paths.iter().flat_map(BadPaths::suspects).any(|it| it == peer.host());
         match (syncs.get(&peer.id), reads.get(&peer.id)) {
-            (Some(disk), _) => Some(Ailment::SlowSyncs(*disk)),
-            (_, Some(disk)) => Some(Ailment::SlowReads(*disk)),
+            (Some(disk), _) => Some(DiskFault::SlowSyncs(*disk)),
+            (_, Some(disk)) => Some(DiskFault::SlowReads(*disk)),
             _ => match worst_complaint(peer.id, symptoms).filter(|_| !is_explained())? {
                 (Complaint::Slow | Complaint::OnProbation, _) if recent.contains_key(&peer.id) => {
-                    Some(Ailment::Busy)
+                    Some(DiskFault::Busy)
                 }
-                (complaint, volumes) => Some(Ailment::Shunned(complaint, volumes)),
+                (complaint, volumes) => Some(DiskFault::Shunned(complaint, volumes)),
             },
         }
     };
-    let peers = patients.iter().filter_map(|it| Some((it.peer.id, ailment(it.peer)?))).collect();
+    let peers = disks.iter().filter_map(|it| Some((it.peer.id, fault(it.peer)?))).collect();
     Diagnosis { peers, paths }
 }
 
 /// Finds the slow disks. `time` returns a lower and an upper bound of a disk's latency. The lower bound of each disk is
 /// compared with the median upper bound of its class.
 fn slow_disks(
-    patients: &[Patient<'_>],
-    time: fn(&Patient<'_>) -> (u64, u64),
+    disks: &[DiskStats<'_>],
+    time: fn(&DiskStats<'_>) -> (u64, u64),
     least_micros: u64,
 ) -> BTreeMap<PeerId, SlowDisk> {
     let mut classes: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for patient in patients.iter().filter(|it| time(it).0 > 0) {
-        classes.entry(patient.peer.class()).or_default().push((time(patient), patient.peer.id));
+    for disk in disks.iter().filter(|it| time(it).0 > 0) {
+        classes.entry(disk.peer.class()).or_default().push((time(disk), disk.peer.id));
     }
     let slow = classes.into_values().flat_map(|mut disks| {
         disks.sort_unstable_by_key(|((_, most), _)| *most);
@@ -118,7 +118,10 @@ fn slow_disks(
     slow.collect()
 }
 
-fn worst_complaint(peer: PeerId, symptoms: &Symptoms) -> Option<(Complaint, BTreeSet<VolumeId>)> {
+fn worst_complaint(
+    peer: PeerId,
+    symptoms: &HealthReports,
+) -> Option<(Complaint, BTreeSet<VolumeId>)> {
     let lasting = symptoms.complaints.iter().filter(|it| {
         let least =
             if it.complaint == Complaint::Unreachable { LASTING_MS } else { UNEXPLAINED_MS };
@@ -131,13 +134,13 @@ fn worst_complaint(peer: PeerId, symptoms: &Symptoms) -> Option<(Complaint, BTre
 /// Groups the paths that have been bad for `least_ms` by the hosts that most of them have in common.
 pub fn bad_paths<'a>(
     peers: impl Iterator<Item = &'a Peer>,
-    symptoms: &Symptoms,
+    symptoms: &HealthReports,
     least_ms: u64,
 ) -> Vec<BadPaths> {
     let hosts: BTreeMap<_, _> = peers.map(|it| (it.id, it.host())).collect();
-    let mut groups: BTreeMap<(Passage, &str), BTreeMap<&str, Path>> = BTreeMap::new();
+    let mut groups: BTreeMap<(LinkState, &str), BTreeMap<&str, Path>> = BTreeMap::new();
     for (from, path) in &symptoms.paths {
-        if path.passage != Passage::Clear
+        if path.passage != LinkState::Clear
             && path.lasting_ms >= least_ms
             && let Some((&from, &to)) = hosts.get(from).zip(hosts.get(&path.to))
         {
@@ -162,10 +165,10 @@ pub fn bad_paths<'a>(
 
 /// The peers whose counts of copies are too low. Peers on an isolated host see only the copies of that host. A peer
 /// that clients avoid still has blocks that the others have deleted.
-pub fn miscounting(peers: &[Peer], symptoms: &Symptoms) -> BTreeSet<PeerId> {
+pub fn miscounting(peers: &[Peer], symptoms: &HealthReports) -> BTreeSet<PeerId> {
     let is_cut_off = |prober: &&Peer| {
         let paths = || symptoms.paths.iter().filter(|(from, _)| *from == prober.id);
-        paths().next().is_some() && paths().all(|(_, it)| it.passage == Passage::Down)
+        paths().next().is_some() && paths().all(|(_, it)| it.passage == LinkState::Down)
     };
     let hosts: BTreeSet<_> = peers.iter().filter(is_cut_off).map(Peer::host).collect();
     let cut_off = peers.iter().filter(|it| hosts.contains(it.host())).map(|it| it.id);

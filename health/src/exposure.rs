@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use torus_blockstore::{Layout, PeerId, Spread};
 use torus_metadata_core::{Domains, Ring, Volume};
 
-use crate::situation::Situation;
+use crate::cluster_state::ClusterState;
 
 /// Whether the end of the log has fewer copies, or copies on fewer hosts, than it could have now. A copy on a peer that
 /// has gone back in time does not count.
-pub(crate) fn is_exposed(situation: &Situation, volume: &Volume) -> bool {
+pub(crate) fn is_exposed(situation: &ClusterState, volume: &Volume) -> bool {
     if situation.peers.iter().any(|peer| peer.is_behind_with(volume)) {
         return true;
     }

@@ -10,8 +10,8 @@ use torus_volume::BlockBits;
 
 use crate::error::Error;
 use crate::machines::{Held, copies, holders};
-use crate::roll::Roll;
-use crate::tally::{Standing, Tally};
+use crate::poll::PeerPoll;
+use crate::tally::{BlockHealth, Tally};
 
 const BATCH: usize = 1024;
 
@@ -25,53 +25,53 @@ struct Placed {
 impl Tally {
     /// `owners` are the volumes that the blocks belong to. The result may also have blocks of other clones of the parent.
     pub(crate) async fn of(
-        roll: &Roll,
+        poll: &PeerPoll,
         owners: &[Volume],
         blocks: &BlockBits,
     ) -> Result<Self, Error> {
         let parent = owners.get(1).filter(|_| owners.iter().all(|it| it.feed.is_none()));
-        let Some(parent) = parent else { return Self::default().with(roll, owners, blocks).await };
-        let mut shared = roll.shared.lock().await;
+        let Some(parent) = parent else { return Self::default().with(poll, owners, blocks).await };
+        let mut shared = poll.shared.lock().await;
         let (mut counted, tally) = shared.remove(&parent.id).unwrap_or_default();
         let (own, new): (BlockBits, BlockBits) = blocks
             .iter()
             .filter(|it| !counted.contains(*it))
             .partition(|it| it.volume == owners[0].id);
-        let tally = tally.with(roll, owners, &new).await?;
+        let tally = tally.with(poll, owners, &new).await?;
         counted.extend(new.iter());
         shared.insert(parent.id, (counted, tally.clone()));
-        tally.with(roll, owners, &own).await
+        tally.with(poll, owners, &own).await
     }
 
     async fn with(
         mut self,
-        roll: &Roll,
+        poll: &PeerPoll,
         owners: &[Volume],
         blocks: &BlockBits,
     ) -> Result<Self, Error> {
         let mut blocks: Box<dyn Iterator<Item = BlockRef> + Send> = Box::new(blocks.iter());
         loop {
             let mut batch: Vec<_> =
-                blocks.by_ref().take(BATCH).map(|it| Placed::new(roll, owners, it)).collect();
+                blocks.by_ref().take(BATCH).map(|it| Placed::new(poll, owners, it)).collect();
             if batch.is_empty() {
                 return Ok(self);
             }
             let questions: Vec<_> =
                 batch.iter().flat_map(|it| it.peers().map(|peer| (peer, it.block))).collect();
-            let found = roll.ask(questions.into_iter()).await?;
-            batch.retain(|placed| !self.add_complete(roll, placed, &found));
+            let found = poll.ask(questions.into_iter()).await?;
+            batch.retain(|placed| !self.add_complete(poll, placed, &found));
             self.is_moving |= !batch.is_empty();
-            let found = roll.ask_all(batch.iter().map(|it| it.block).collect()).await?;
-            batch.retain(|placed| !self.add_complete(roll, placed, &found));
+            let found = poll.ask_all(batch.iter().map(|it| it.block).collect()).await?;
+            batch.retain(|placed| !self.add_complete(poll, placed, &found));
             // A block may have moved from a peer that answered later to one that answered earlier.
             let is_unseen = |block: &BlockRef| {
-                roll.situation.machines.margin(&sound(roll, &found, *block)).is_none()
+                poll.situation.machines.margin(&sound(poll, &found, *block)).is_none()
             };
             let again =
-                roll.ask_all(batch.iter().map(|it| it.block).filter(is_unseen).collect()).await?;
+                poll.ask_all(batch.iter().map(|it| it.block).filter(is_unseen).collect()).await?;
             for placed in &batch {
                 let parts = again.get(&placed.block).or(found.get(&placed.block));
-                self.add_flawed(roll, placed, parts.cloned().unwrap_or_default()).await?;
+                self.add_flawed(poll, placed, parts.cloned().unwrap_or_default()).await?;
             }
         }
     }
@@ -79,11 +79,11 @@ impl Tally {
     /// Adds the block to the tally if it has its full redundancy. Returns whether it has.
     fn add_complete(
         &mut self,
-        roll: &Roll,
+        poll: &PeerPoll,
         placed: &Placed,
         found: &BTreeMap<BlockRef, Vec<Part>>,
     ) -> bool {
-        let (held, machines) = (sound(roll, found, placed.block), &roll.situation.machines);
+        let (held, machines) = (sound(poll, found, placed.block), &poll.situation.machines);
         let Some(margin) = machines.margin(&held) else { return false };
         let is_as_safe = |places: &[Held]| {
             places == held || machines.margin(places).is_none_or(|it| it.weakest(margin) == it)
@@ -105,19 +105,19 @@ impl Tally {
 
     async fn add_flawed(
         &mut self,
-        roll: &Roll,
+        poll: &PeerPoll,
         placed: &Placed,
         mut parts: Vec<Part>,
     ) -> Result<(), Error> {
-        let machines = &roll.situation.machines;
+        let machines = &poll.situation.machines;
         parts.retain(|part| part.seal.is_some());
         let has_pieces = parts.iter().any(|part| part.name.piece().is_some());
         let (doubtful, mut intact): (Vec<Part>, Vec<Part>) =
-            parts.iter().partition(|it| roll.may_be_damaged(it.peer, placed.block));
+            parts.iter().partition(|it| poll.may_be_damaged(it.peer, placed.block));
         let margin =
-            |parts: &[Part]| machines.margin(&held(parts.iter().filter(|it| roll.counts(it.peer))));
+            |parts: &[Part]| machines.margin(&held(parts.iter().filter(|it| poll.counts(it.peer))));
         for part in doubtful {
-            if margin(&intact).is_none() && roll.is_intact(part).await? {
+            if margin(&intact).is_none() && poll.is_intact(part).await? {
                 intact.push(part);
             }
         }
@@ -131,27 +131,27 @@ impl Tally {
             None if has_pieces => Gap::Pieces,
             None => Gap::Blocks,
         };
-        let standing = Standing {
+        let health = BlockHealth {
             gap,
             margin: margin(&intact),
             is_nowhere: machines.margin(&held(intact.iter())).is_none(),
-            awaited: places.iter().map(|(peer, _)| *peer).filter(|it| !roll.counts(*it)).collect(),
+            awaited: places.iter().map(|(peer, _)| *peer).filter(|it| !poll.counts(*it)).collect(),
         };
         self.holders.extend(intact.iter().map(|part| part.peer));
-        self.remains.extend(parts.iter().filter(|_| standing.is_nowhere).map(|part| part.peer));
-        self.flawed.entry(standing).or_default().insert(placed.block);
+        self.remains.extend(parts.iter().filter(|_| health.is_nowhere).map(|part| part.peer));
+        self.flawed.entry(health).or_default().insert(placed.block);
         Ok(())
     }
 }
 
 impl Placed {
-    fn new(roll: &Roll, owners: &[Volume], block: BlockRef) -> Self {
+    fn new(poll: &PeerPoll, owners: &[Volume], block: BlockRef) -> Self {
         let owner = owners.iter().find(|it| it.id == block.volume).unwrap_or(&owners[0]);
-        let layout = owner.layout_of(&block, roll.placer.ring());
-        let mut copies = roll.placer.targets(&block, &layout);
+        let layout = owner.layout_of(&block, poll.placer.ring());
+        let mut copies = poll.placer.targets(&block, &layout);
         copies.sort_unstable();
         let pieces = owner.coding_of(&block).into_iter().flat_map(|coding| {
-            let places = roll.placer.piece_places(&block, &coding).into_iter();
+            let places = poll.placer.piece_places(&block, &coding).into_iter();
             places.zip(coding.code.pieces()).filter_map(|(peer, piece)| Some((peer?, Some(piece))))
         });
         Self {
@@ -167,10 +167,10 @@ impl Placed {
 }
 
 /// The sealed parts of a block that are on peers that count, and are not suspected of damage.
-fn sound(roll: &Roll, found: &BTreeMap<BlockRef, Vec<Part>>, block: BlockRef) -> Vec<Held> {
+fn sound(poll: &PeerPoll, found: &BTreeMap<BlockRef, Vec<Part>>, block: BlockRef) -> Vec<Held> {
     let parts = found.get(&block).into_iter().flatten();
     held(parts.filter(|it| {
-        it.seal.is_some() && roll.counts(it.peer) && !roll.may_be_damaged(it.peer, block)
+        it.seal.is_some() && poll.counts(it.peer) && !poll.may_be_damaged(it.peer, block)
     }))
 }
 

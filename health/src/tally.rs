@@ -9,7 +9,7 @@ use torus_volume::BlockBits;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     /// The blocks without full redundancy, grouped by their condition. There are only a few distinct conditions.
-    pub(crate) flawed: BTreeMap<Standing, BlockBits>,
+    pub(crate) flawed: BTreeMap<BlockHealth, BlockBits>,
     /// The lowest margin of the blocks that are not flawed.
     pub(crate) margin: Option<Margin>,
     pub(crate) holders: BTreeSet<PeerId>,
@@ -19,7 +19,7 @@ pub(crate) struct Tally {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Standing {
+pub(crate) struct BlockHealth {
     pub(crate) gap: Gap,
     /// `None` if the block cannot be read.
     pub(crate) margin: Option<Margin>,

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use torus_blockstore::{DiskClass, PeerId, Spread};
 use torus_metadata_core::{Census, Feed, Gap, Margin, Presence, Volume, VolumeState};
 
+use crate::cluster_state::{Capacities, Capacity, ClusterState, Shortage};
 use crate::exposure::is_exposed;
-use crate::situation::{Capacities, Capacity, Shortage, Situation};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct VolumeHealth {
     /// Why the volume is not healthy, worst cause first. Empty for a healthy volume.
     pub causes: Vec<Cause>,
     /// When the state began. `None` until a peer has confirmed it.
@@ -62,12 +62,12 @@ pub enum Cause {
 
 /// The verdict on each of these volumes.
 pub fn judge<'a>(
-    situation: &Situation,
+    situation: &ClusterState,
     volumes: impl IntoIterator<Item = &'a Volume>,
-) -> Vec<Verdict> {
+) -> Vec<VolumeHealth> {
     let mut capacities = Capacities::default();
     let of_volume = |volume: &Volume| {
-        let (mut verdict, capacity) = (Verdict::default(), capacities.of(situation, volume));
+        let (mut verdict, capacity) = (VolumeHealth::default(), capacities.of(situation, volume));
         verdict.add(volume.loss().is_some_and(|loss| !loss.is_acknowledged), Cause::Loss);
         verdict.add(situation.spare_votes.is_none(), Cause::NoMajority);
         verdict.add(situation.is_stale, Cause::Stale);
@@ -97,7 +97,7 @@ pub fn judge<'a>(
     volumes.into_iter().map(of_volume).collect()
 }
 
-impl Verdict {
+impl VolumeHealth {
     pub fn state(&self) -> VolumeState {
         self.causes.iter().map(Cause::state).max().unwrap_or(VolumeState::Healthy)
     }
@@ -125,7 +125,7 @@ impl Verdict {
         self.awaited.extend(&capacity.missed);
     }
 
-    fn add_data(&mut self, situation: &Situation, volume: &Volume, capacity: &Capacity) {
+    fn add_data(&mut self, situation: &ClusterState, volume: &Volume, capacity: &Capacity) {
         self.add(volume.feed == Some(Feed::Preparing), Cause::Preparing);
         self.add(volume.replay().is_some(), Cause::Replaying);
         let has_data = volume.head.is_some();
@@ -167,7 +167,7 @@ impl Verdict {
 }
 
 /// Whether a peer has been up since before the census. The ID of a session is the revision of its start.
-fn is_unchanged(situation: &Situation, census: &Census, peer: PeerId) -> bool {
+fn is_unchanged(situation: &ClusterState, census: &Census, peer: PeerId) -> bool {
     let presence = situation.peer(peer).map(|peer| peer.presence);
     situation.is_reliable(peer)
         && !matches!(presence, Some(Presence::Present(it)) if it.0 > census.revision.0)

@@ -29,7 +29,7 @@ use self::contacts::Contacts;
 use self::renewals::Renewals;
 use self::request_ids::RequestIdPool;
 use crate::model::{
-    Activity, Answer, Applied, Command, Query, Report, Revision, SessionId, Symptoms,
+    Activity, Answer, Applied, Command, HealthReports, Query, Report, Revision, SessionId,
 };
 use crate::rpc::admin::{AdminError, GroupStatus};
 use crate::rpc::link::OwnCluster;
@@ -186,9 +186,9 @@ impl Client {
     }
 
     /// What daemons and clients have found out about the peers. Needs [`FeatureLevel::SYMPTOMS`](crate::FeatureLevel).
-    pub async fn symptoms(&self) -> Result<Symptoms, Error> {
-        match self.call(Call::Symptoms).await? {
-            Reply::Symptoms(symptoms) => Ok(symptoms),
+    pub async fn symptoms(&self) -> Result<HealthReports, Error> {
+        match self.call(Call::HealthReports).await? {
+            Reply::HealthReports(symptoms) => Ok(symptoms),
             _ => Err(Error::Protocol { what: "the reports about the peers" }),
         }
     }
@@ -220,8 +220,8 @@ impl Client {
         let begin = Instant::now();
         let end = begin + self.deadline;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-        let mut patience = match call {
-            Call::KeepAlive(..) | Call::Activity | Call::Symptoms => KEEP_ALIVE_TIMEOUT,
+        let mut time_limit = match call {
+            Call::KeepAlive(..) | Call::Activity | Call::HealthReports => KEEP_ALIVE_TIMEOUT,
             Call::Execute(..) | Call::Query(..) => ATTEMPT_TIMEOUT,
         };
         let mut is_outcome_unknown = false;
@@ -236,7 +236,7 @@ impl Client {
             };
             let (call, is_offered) = (&call, &AtomicBool::new(false));
             let attempt = |address: String| {
-                let timeout = patience.min(end.saturating_duration_since(Instant::now()));
+                let timeout = time_limit.min(end.saturating_duration_since(Instant::now()));
                 async move {
                     tokio::select! {
                         biased;
@@ -257,7 +257,7 @@ impl Client {
             if let Some(error) = round.error(left.is_zero()) {
                 return Err(error);
             }
-            patience = (patience * 2).min(ATTEMPT_TIMEOUT);
+            time_limit = (time_limit * 2).min(ATTEMPT_TIMEOUT);
             // Jitter keeps many clients from retrying at the same time.
             let jitter = rand::random_range(0.5..1.0);
             tokio::time::sleep(backoff.pause().mul_f64(jitter).min(left)).await;
@@ -363,7 +363,7 @@ impl Client {
                     Reply::Response(_)
                     | Reply::KeptAlive(_)
                     | Reply::Activity(_)
-                    | Reply::Symptoms(_),
+                    | Reply::HealthReports(_),
                 ) => contacts.set_leader(address),
                 Ok(Reply::Answer(_)) => contacts.prefer(address),
                 Err(_) => contacts.not_leader(address),

@@ -13,6 +13,7 @@ mod connectivity;
 mod core;
 mod damage;
 mod divergence;
+mod domains;
 mod group;
 mod healing;
 mod incident;
@@ -27,7 +28,6 @@ mod operator;
 mod probes;
 #[cfg(feature = "raft")]
 mod recovery;
-mod seats;
 mod sessions;
 #[cfg(test)]
 #[cfg(feature = "raft")]

@@ -18,8 +18,8 @@ use torus_dial::Caller;
 
 use self::link::Link;
 use crate::model::{
-    Activity, Answer, AuditEntry, Command, EventKind, Query, Report, RequestId, Response, Revision,
-    SessionId, Symptoms,
+    Activity, Answer, AuditEntry, Command, EventKind, HealthReports, Query, Report, RequestId,
+    Response, Revision, SessionId,
 };
 use crate::service::error::Error;
 use crate::service::{Filter, WatchItem};
@@ -70,7 +70,7 @@ pub(crate) enum Call {
     Activity,
     /// Only the leader answers, from feature level 10 on.
     #[n(4)]
-    Symptoms,
+    HealthReports,
 }
 
 /// The result of a call.
@@ -86,7 +86,7 @@ pub(crate) enum Reply {
     #[n(3)]
     Activity(#[n(0)] Activity),
     #[n(4)]
-    Symptoms(#[n(0)] Symptoms),
+    HealthReports(#[n(0)] HealthReports),
 }
 
 /// How up to date a result must be.

@@ -149,7 +149,7 @@ impl TempService {
     }
 
     /// As [`Client::symptoms`](crate::Client::symptoms).
-    pub fn symptoms(&self) -> crate::model::Symptoms {
+    pub fn symptoms(&self) -> crate::model::HealthReports {
         self.core.activity.symptoms()
     }
 
@@ -278,7 +278,7 @@ impl Backend for Core {
                     self.activity.add(reports);
                     Reply::KeptAlive(self.extend_sessions(&sessions)?)
                 }
-                Call::Symptoms => Reply::Symptoms(self.activity.symptoms()),
+                Call::HealthReports => Reply::HealthReports(self.activity.symptoms()),
                 Call::Activity => Reply::Activity(self.activity.read(&self.replica.read().state)),
             })
         }

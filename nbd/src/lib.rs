@@ -19,12 +19,12 @@ mod negotiate;
 
 mod check;
 mod inbox;
+mod migration;
 mod outbox;
 mod parked;
 mod pending;
 mod progress;
 mod reservation;
-mod roaming;
 mod siblings;
 mod transmission;
 
@@ -40,9 +40,9 @@ mod netlink;
 pub use error::{Errno, ExportError, OpenError};
 pub use export::{ALLOCATION, Export, ExportInfo, Exports, Extent, Memo, ReadPiece};
 pub use listener::{ListenError, Listener};
+pub use migration::Helpers;
 pub use parked::Parked;
 pub use progress::Progress;
-pub use roaming::Helpers;
 pub use scratch::Scratch;
 pub use server::{Server, ServerOptions};
 pub use siblings::Siblings;

@@ -23,10 +23,10 @@ use self::places::{Permit, Places};
 use crate::check::ConnectionParams;
 use crate::handshake::{Encryption, Handshake};
 use crate::listener::{Connection, Listener};
+use crate::migration::{Helpers, Movable, Socket, ThreadMigration};
 use crate::negotiate::{Negotiated, Next, negotiate};
 use crate::parked::{Backlog, Parked, ParkedState};
 use crate::reservation::Budget;
-use crate::roaming::{Helpers, Movable, Roaming, Socket};
 use crate::siblings::{Families, Member, Siblings};
 use crate::tls::exports_for;
 use crate::transmission::{End, Settings, transmit};
@@ -147,7 +147,7 @@ impl Server {
                 inode: connection.inode(),
                 process: connection.process(),
                 families: families.clone(),
-                roaming: Roaming::new(&options.helpers),
+                migration: ThreadMigration::new(&options.helpers),
                 _permit: place,
             };
             context.spawn(connection, state, tasks);
@@ -198,7 +198,7 @@ impl Server {
             inode: None,
             process: None,
             families: Families::default(),
-            roaming: Roaming::new(&Helpers::default()),
+            migration: ThreadMigration::new(&Helpers::default()),
             _permit: Permit::default(),
         };
         context.run(stream).await;
@@ -219,13 +219,13 @@ impl Server {
         shutdown: CancellationToken,
         options: ServerOptions,
     ) -> bool {
-        let roaming = Roaming::new(&options.helpers);
-        let serving = Arc::clone(&roaming).run(async move {
+        let migration = ThreadMigration::new(&options.helpers);
+        let serving = Arc::clone(&migration).run(async move {
             let params = ConnectionParams::new(&export.info(), Headers::Simple, Vec::new());
             let settings = Settings {
                 shutdown: &shutdown,
                 parks: false,
-                roaming: &roaming,
+                migration: &migration,
                 budget: Budget::new(options.max_payload_bytes),
                 // The kernel is trusted, and losing its connection would interrupt the users of the
                 // device.
@@ -234,7 +234,7 @@ impl Server {
                 member: Some(siblings.join(stream.as_raw_fd())),
                 progress: Some(progress),
             };
-            let mut stream = Movable::new(stream, &roaming);
+            let mut stream = Movable::new(stream, &migration);
             let end =
                 transmit(&mut stream, Backlog::default(), export.as_ref(), params, settings).await;
             close(stream, export.as_ref(), &end).await;
@@ -278,7 +278,7 @@ struct ConnectionContext {
     inode: Option<u64>,
     process: Option<u32>,
     families: Families,
-    roaming: Arc<Roaming>,
+    migration: Arc<ThreadMigration>,
     _permit: Permit,
 }
 
@@ -294,10 +294,11 @@ impl ConnectionContext {
     }
 
     async fn roam(self, stream: impl Socket, state: Option<ParkedState>, span: Span) {
-        let (stream, roaming) = (Movable::new(stream, &self.roaming), Arc::clone(&self.roaming));
+        let (stream, migration) =
+            (Movable::new(stream, &self.migration), Arc::clone(&self.migration));
         match state {
-            Some(state) => roaming.run(self.resume(stream, state).instrument(span)).await,
-            None => roaming.run(self.run(stream).instrument(span)).await,
+            Some(state) => migration.run(self.resume(stream, state).instrument(span)).await,
+            None => migration.run(self.run(stream).instrument(span)).await,
         }
     }
 
@@ -376,7 +377,7 @@ impl ConnectionContext {
         let settings = Settings {
             shutdown: &self.shutdown,
             parks: self.options.parks() && self.socket.is_some(),
-            roaming: &self.roaming,
+            migration: &self.migration,
             budget: self.budget.clone(),
             stall_timeout: Some(self.options.stall_timeout),
             drain_timeout: self.options.drain_timeout,

@@ -39,11 +39,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::check::{Command, ConnectionParams, check};
 use crate::inbox::Inbox;
+use crate::migration::ThreadMigration;
 use crate::outbox::Outbox;
 use crate::parked::Backlog;
 use crate::pending::{Finished, Outcome, PendingRequest, RequestInfo};
 use crate::reservation::{Budget, Reservation};
-use crate::roaming::Roaming;
 use crate::siblings::Member;
 use crate::wire::reply::RequestId;
 use crate::wire::request::{BadMagic, RequestHeader};
@@ -61,7 +61,7 @@ pub(crate) struct Settings<'e> {
     pub(crate) shutdown: &'e CancellationToken,
     /// Whether a shutdown ends with [`End::Parked`].
     pub(crate) parks: bool,
-    pub(crate) roaming: &'e Roaming,
+    pub(crate) migration: &'e ThreadMigration,
     pub(crate) budget: Budget,
     /// See [`ServerOptions::stall_timeout`](crate::ServerOptions::stall_timeout).
     pub(crate) stall_timeout: Option<Duration>,
@@ -115,7 +115,7 @@ where
         stream,
         export,
         stop: &stop,
-        roaming: settings.roaming,
+        migration: settings.migration,
         params: &params,
         inbox: Inbox::new(Bytes::from(backlog.input).into(), params.is_extended()),
         outbox: Outbox::default(),
@@ -178,7 +178,7 @@ struct Transmission<'e, S> {
     stream: &'e mut S,
     export: &'e dyn Export,
     stop: &'e AtomicBool,
-    roaming: &'e Roaming,
+    migration: &'e ThreadMigration,
     params: &'e ConnectionParams,
     inbox: Inbox,
     outbox: Outbox,
@@ -456,7 +456,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transmission<'_, S> {
     /// Passes a request to the export.
     fn start(&mut self, request: RequestInfo, payload: Bytes, cx: &mut Context<'_>) {
         self.receiving = Receiving::Header;
-        self.roaming.count(request.cost(), self.in_flight.len());
+        self.migration.count(request.cost(), self.in_flight.len());
         let (export, contexts) = (self.export, &self.params.contexts);
         let mut pending = PendingRequest::new(export, contexts, self.stop, request, payload);
         match Pin::new(&mut pending).poll(cx) {

@@ -85,14 +85,14 @@ impl Write for Sum {
 
 /// The result of comparing the members' digests at one entry.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum DigestComparison {
     /// A majority of the voters agrees, and these members differ from it.
     Odd(Vec<u64>),
     /// No majority agrees, and these members differ from each other. If there are none, too few have answered.
     Undecided(Vec<u64>),
 }
 
-impl Verdict {
+impl DigestComparison {
     /// Compares only digests of the same version, because versions may encode the same state differently.
     pub(crate) fn of(digests: &BTreeMap<u64, Digest>, voters: &BTreeSet<u64>) -> Self {
         let differ = |one: &Digest, other: &Digest| one.version == other.version && one != other;
@@ -110,17 +110,17 @@ impl Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Odd, Undecided};
+    use super::DigestComparison::{Odd, Undecided};
     use super::*;
 
     /// The digest of each member from 1 on: `-` for none, and a capital letter for another version.
     #[track_caller]
-    fn check(voters: u64, digests: &str, expected: Verdict) {
+    fn check(voters: u64, digests: &str, expected: DigestComparison) {
         let digest =
             |it: char| Digest { version: it.is_uppercase().to_string(), checksum: it.into() };
         let answered = (1..).zip(digests.chars()).filter(|(_, it)| *it != '-');
         let digests = answered.map(|(node, it)| (node, digest(it))).collect();
-        assert_eq!(Verdict::of(&digests, &(1..=voters).collect()), expected);
+        assert_eq!(DigestComparison::of(&digests, &(1..=voters).collect()), expected);
     }
 
     #[test]

@@ -42,7 +42,7 @@ use crate::space::Space;
 use crate::status;
 use crate::status::{Leadership, Status};
 use crate::storage::{Blocking, Cause, Storage};
-use crate::transport::{Caution, Handler, Network, Transport};
+use crate::transport::{Handler, Network, Transport, VoteDelay};
 use comparison::Comparer;
 use monitor::DiskLimits;
 use reads::Reads;
@@ -74,7 +74,7 @@ pub struct RaftNode {
     reads: Reads,
     pending_size: Semaphore,
     network: Network,
-    caution: Arc<Caution>,
+    vote_delay: Arc<VoteDelay>,
     digests: Digests,
     undecided: watch::Receiver<Vec<u64>>,
     file_error: watch::Receiver<Option<String>>,
@@ -184,7 +184,7 @@ impl RaftNode {
     /// Serves the requests of other members.
     pub fn transport(&self) -> Transport {
         Transport::new(Handler {
-            caution: Arc::clone(&self.caution),
+            vote_delay: Arc::clone(&self.vote_delay),
             identity: self.identity,
             raft: self.raft.clone(),
             log: self.log.clone(),
@@ -388,7 +388,7 @@ impl RaftNode {
             log.write_committed_periodically(),
         ];
         Ok(Self {
-            caution: Arc::new(Caution::new(options.timing)),
+            vote_delay: Arc::new(VoteDelay::new(options.timing)),
             identity,
             options,
             raft,

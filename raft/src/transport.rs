@@ -6,7 +6,6 @@
 
 mod admission;
 mod appends;
-mod caution;
 mod confirmed;
 mod connection;
 mod demux;
@@ -14,12 +13,13 @@ mod learners;
 mod link;
 mod network;
 mod server;
+mod vote_delay;
 
-pub(crate) use caution::Caution;
 pub use demux::demux;
 pub(crate) use link::{Fork, Link, Network};
 pub(crate) use server::Handler;
 pub use server::Transport;
+pub(crate) use vote_delay::VoteDelay;
 
 #[cfg(test)]
 #[cfg(feature = "rocksdb")]

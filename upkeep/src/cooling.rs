@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_base::{Run, Setback, Worker, poll_while};
+use torus_base::{Run, Worker, WorkerError, poll_while};
 use torus_blockstore::{DiskClass, PeerId, VolumeId};
-use torus_distributor::Keeper;
+use torus_distributor::StoreService;
 use torus_metadata_core::{Command, FeatureLevel, Known, Queries, View, Volume};
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const REST_MICROS: u64 = 20;
 
 pub(crate) struct Cooler {
-    pub(crate) keeper: Arc<Keeper>,
+    pub(crate) store_service: Arc<StoreService>,
     pub(crate) view: View,
     pub(crate) this_peer: PeerId,
 }
@@ -22,7 +22,7 @@ pub(crate) struct Cooler {
 impl Cooler {
     /// The volumes for which early cooling would free space on this peer. `None` if there are none.
     fn due(&self, known: &Known) -> Option<Vec<VolumeId>> {
-        let ring = known.ring.as_ref().filter(|_| self.keeper.usage().is_nearly_full())?;
+        let ring = known.ring.as_ref().filter(|_| self.store_service.usage().is_nearly_full())?;
         let class = known.peers.as_ref()?.get(&self.this_peer)?.class();
         let volumes = known.all.as_ref()?.volumes.values();
         let young = volumes.filter(|it| it.is_cooling() && it.trashed.is_none());
@@ -44,15 +44,15 @@ impl Worker for Cooler {
     }
 
     async fn wait(&mut self) {
-        let rest = Duration::from_micros(REST_MICROS * self.keeper.store().stored_blocks());
+        let rest = Duration::from_micros(REST_MICROS * self.store_service.store().stored_blocks());
         sleep(rest.max(INTERVAL)).await;
         poll_while(INTERVAL, || self.due(&self.view.read()).is_none()).await;
     }
 
-    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
         let Some(due) = self.due(&self.view.read()) else { return Ok(()) };
         if self.view.service().level().await? < FeatureLevel::ROOM {
-            return Err(Setback::until_upgraded());
+            return Err(WorkerError::until_upgraded());
         }
         for volume in due {
             self.view.service().execute(Command::CoolNow(volume)).await?;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use torus_base::{Run, Setback, Worker};
+use torus_base::{Run, Worker, WorkerError};
 use torus_blockstore::VolumeId;
-use torus_distributor::{Keeper, Usage};
+use torus_distributor::{StoreService, Usage};
 use torus_metadata_core::{
     Command, Error, Known, Refusal, Shortening, SnapshotId, SpanLog, View, Volume,
 };
@@ -31,7 +31,7 @@ const GROWTH_DIVISOR: u64 = 100;
 const SPARED_DIVISOR: u64 = 16;
 
 pub(crate) struct Shortener {
-    keeper: Arc<Keeper>,
+    store_service: Arc<StoreService>,
     view: View,
     /// When the last step was taken, and how many blocks were used then.
     last: Option<(Instant, u64)>,
@@ -48,8 +48,8 @@ fn left_of(volume: &Volume) -> Option<Left> {
 }
 
 impl Shortener {
-    pub(crate) fn new(keeper: Arc<Keeper>, view: View) -> Self {
-        Self { keeper, view, last: None, left: Vec::new() }
+    pub(crate) fn new(store_service: Arc<StoreService>, view: View) -> Self {
+        Self { store_service, view, last: None, left: Vec::new() }
     }
 
     fn is_step_due(&self, usage: Usage) -> bool {
@@ -93,11 +93,11 @@ impl Worker for Shortener {
         sleep(INTERVAL).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         if run.is_requested() {
             self.view.catch_up().await?;
         }
-        let usage = self.keeper.usage();
+        let usage = self.store_service.usage();
         // A step of another peer restarts the wait. Otherwise each peer would halve what the previous one has left.
         let left = Vec::from_iter(with_history(&self.view.read()).filter_map(left_of));
         if std::mem::replace(&mut self.left, left) != self.left {
@@ -107,7 +107,7 @@ impl Worker for Shortener {
         if !self.is_step_due(usage) && !run.is_requested() {
             return Ok(());
         }
-        let stored = stored_volumes(&**self.keeper.store());
+        let stored = stored_volumes(&**self.store_service.store());
         let steps = {
             let known = self.view.read();
             let here = stored_histories(&known, &stored, usage);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
-use torus_base::{Run, Setback, Worker};
+use torus_base::{Run, Worker, WorkerError};
 use torus_blockstore::{PeerId, VolumeId};
 use torus_distributor::{HomePlanner, Peers, Request, Response, Status, Usage};
 use torus_metadata_core::{Answer, Command, Query, Ring, View, Volume};
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(30);
 /// host moves no data. It is also the minimum time between two moves.
 const SETTLING: Duration = Duration::from_secs(600);
 /// After this time, blocks that are still moving to a new home no longer delay the next move.
-const PATIENCE: Duration = Duration::from_secs(3 * 3600);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
 pub(crate) struct Mover {
     this_peer: PeerId,
@@ -78,7 +78,7 @@ impl Worker for Mover {
         sleep(INTERVAL).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         if run.is_requested() {
             self.view.catch_up().await?;
         }
@@ -98,7 +98,7 @@ impl Worker for Mover {
 
         // Usage figures are wrong until the last move has ended. A full home takes no blocks, so only its own figures
         // matter.
-        let is_recent = self.moved_at.is_some_and(|at| at.elapsed() < PATIENCE);
+        let is_recent = self.moved_at.is_some_and(|at| at.elapsed() < MOVE_TIMEOUT);
         let is_sending = |it: &Status| {
             is_recent && (it.ring < ring.version.0 || it.unchecked_blocks + it.blocks_to_move > 0)
         };
@@ -128,6 +128,6 @@ impl Worker for Mover {
             self.moved_at = Some(Instant::now());
             tracing::info!(?moves, "moved the homes of volumes");
         }
-        obstacle.map_or(Ok(()), |why| Err(Setback::postponed(why)))
+        obstacle.map_or(Ok(()), |why| Err(WorkerError::postponed(why)))
     }
 }

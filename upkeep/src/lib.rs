@@ -17,7 +17,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, LocalBoxFuture, join, join_all, join3};
 use torus_base::Workers;
 use torus_blockstore::PeerId;
-use torus_distributor::{Keeper, Peers, StoreWork};
+use torus_distributor::{Peers, StoreService, StoreWork};
 use torus_metadata_core::View;
 
 use self::cooling::Cooler;
@@ -26,21 +26,21 @@ use self::homes::Mover;
 use self::packing::Packer;
 use self::replays::Replayer;
 use self::trash::Purger;
-use self::volumes::{Chore, ChoreWorker, Shared};
+use self::volumes::{ChoreWorker, Shared, UpkeepKind};
 pub use self::volumes::{VolumeHost, subject};
 
 /// Runs the workers `packing`, `history` and `trash` for ever. `view` must have all volumes. `address` is that of this peer.
 pub fn tend_store(
     workers: &Workers,
-    keeper: &Arc<Keeper>,
+    store_service: &Arc<StoreService>,
     work: StoreWork,
     view: &View,
     address: String,
     now_ms: fn() -> u64,
 ) -> BoxFuture<'static, ()> {
-    let packer = Packer::new(Arc::clone(keeper), work, Arc::clone(view.service()));
-    let purger = Purger::new(Arc::clone(keeper), view.clone(), address, now_ms);
-    let shortener = Shortener::new(Arc::clone(keeper), view.clone());
+    let packer = Packer::new(Arc::clone(store_service), work, Arc::clone(view.service()));
+    let purger = Purger::new(Arc::clone(store_service), view.clone(), address, now_ms);
+    let shortener = Shortener::new(Arc::clone(store_service), view.clone());
     join3(workers.drive(packer), workers.drive(shortener), workers.drive(purger)).map(drop).boxed()
 }
 
@@ -48,11 +48,11 @@ pub fn tend_store(
 pub fn tend_layouts(
     workers: &Workers,
     this_peer: PeerId,
-    keeper: &Arc<Keeper>,
+    store_service: &Arc<StoreService>,
     peers: Arc<dyn Peers>,
     view: &View,
 ) -> BoxFuture<'static, ()> {
-    let cooler = Cooler { this_peer, keeper: Arc::clone(keeper), view: view.clone() };
+    let cooler = Cooler { this_peer, store_service: Arc::clone(store_service), view: view.clone() };
     let mover = Mover::new(this_peer, peers, view.clone());
     join(workers.drive(cooler), workers.drive(mover)).map(drop).boxed()
 }
@@ -61,7 +61,8 @@ pub fn tend_layouts(
 pub fn tend_volumes(workers: &Workers, host: Rc<dyn VolumeHost>) -> LocalBoxFuture<'static, ()> {
     let replays = Replayer(Rc::clone(&host));
     let shared = Rc::new(Shared::new(host));
-    let drive = |chore| workers.drive(ChoreWorker::new(Rc::clone(&shared), chore));
-    let chores = join_all([Chore::Sweep, Chore::Compaction, Chore::Count].map(drive));
+    let drive = |kind| workers.drive(ChoreWorker::new(Rc::clone(&shared), kind));
+    let chores =
+        join_all([UpkeepKind::Sweep, UpkeepKind::Compaction, UpkeepKind::Count].map(drive));
     join(chores, workers.drive(replays)).map(drop).boxed_local()
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_base::{Backoff, Run, Setback, Worker};
+use torus_base::{Backoff, Run, Worker, WorkerError};
 use torus_metadata_core::{Command, Incident, Known, Volume};
 use torus_volume::{REPLAY_WORKER, Services, replay};
 
@@ -31,14 +31,14 @@ impl Worker for Replayer {
         sleep(INTERVAL).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         let (host, view) = (&self.0, self.0.view());
         if run.is_requested() {
             view.catch_up().await?;
         }
         let share = host.share();
         let share =
-            share.ok_or_else(|| Setback::postponed("this peer does not count as present"))?;
+            share.ok_or_else(|| WorkerError::postponed("this peer does not count as present"))?;
         let own: Vec<_> = replayed(&view.read()).filter(|it| share.has(it.id)).cloned().collect();
         for volume in own {
             let work = async { self.make(&host.services(), &volume).await };
@@ -49,7 +49,7 @@ impl Worker for Replayer {
 }
 
 impl Replayer {
-    async fn make(&self, services: &Services, volume: &Volume) -> Result<(), Setback> {
+    async fn make(&self, services: &Services, volume: &Volume) -> Result<(), WorkerError> {
         let (name, options) = (&volume.name, self.0.options());
         services.pool.space_reported().await?;
         // A failure is recorded as an incident, because the requester may no longer be waiting.

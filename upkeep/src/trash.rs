@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use torus_base::{Run, Setback, Worker};
+use torus_base::{Run, Worker, WorkerError};
 use torus_blockstore::VolumeId;
-use torus_distributor::Keeper;
+use torus_distributor::StoreService;
 use torus_metadata_core::{AuditEntry, Command, Error, Refusal, SnapshotId, View, Volume};
 
 use crate::histories::{log_steps, stored_histories};
@@ -19,7 +19,7 @@ const SWEEP_TIME: Duration = Duration::from_secs(15);
 
 /// Purges one volume in each run, while the store needs room.
 pub(crate) struct Purger {
-    keeper: Arc<Keeper>,
+    store_service: Arc<StoreService>,
     view: View,
     address: String,
     now_ms: fn() -> u64,
@@ -32,13 +32,13 @@ pub(crate) struct Purger {
 
 impl Purger {
     pub(crate) fn new(
-        keeper: Arc<Keeper>,
+        store_service: Arc<StoreService>,
         view: View,
         address: String,
         now_ms: fn() -> u64,
     ) -> Self {
         Self {
-            keeper,
+            store_service,
             view,
             address,
             now_ms,
@@ -48,7 +48,7 @@ impl Purger {
         }
     }
 
-    async fn purge(&self, Volume { id, name, .. }: Volume) -> Result<(), Setback> {
+    async fn purge(&self, Volume { id, name, .. }: Volume) -> Result<(), WorkerError> {
         let metadata = self.view.service();
         match metadata.execute(Command::PurgeVolume(id)).await {
             // Another peer was quicker.
@@ -78,7 +78,7 @@ impl Worker for Purger {
         sleep(INTERVAL).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         if run.is_requested() {
             self.view.catch_up().await?;
         }
@@ -88,24 +88,24 @@ impl Worker for Purger {
             self.swept_at = Instant::now() + SWEEP_TIME;
         }
         self.kept = kept;
-        let keeper = &self.keeper;
-        let is_short = || Shortage::of(keeper.usage()).is_some();
+        let store_service = &self.store_service;
+        let is_short = || Shortage::of(store_service.usage()).is_some();
         self.awaits_sweep = is_short() && Instant::now() < self.swept_at;
         if self.awaits_sweep {
-            return Err(Setback::postponed("a sweep may still free space"));
+            return Err(WorkerError::postponed("a sweep may still free space"));
         }
         if !is_short() {
             return Ok(());
         }
-        let stored = stored_volumes(&**self.keeper.store());
+        let stored = stored_volumes(&**self.store_service.store());
         let has_logs = {
             let known = self.view.read();
-            !log_steps(&stored_histories(&known, &stored, keeper.usage()), Shortage::Mild)
+            !log_steps(&stored_histories(&known, &stored, store_service.usage()), Shortage::Mild)
                 .is_empty()
         };
-        if has_logs && Shortage::of(keeper.usage()) == Some(Shortage::Mild) {
+        if has_logs && Shortage::of(store_service.usage()) == Some(Shortage::Mild) {
             self.swept_at = Instant::now() + SWEEP_TIME;
-            return Err(Setback::postponed("histories give up their logs first"));
+            return Err(WorkerError::postponed("histories give up their logs first"));
         }
         let next =
             self.view.read().all.as_ref().and_then(|all| next_to_purge(all, &stored).cloned());

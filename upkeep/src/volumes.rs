@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep, timeout};
-use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker, chain};
+use torus_base::{Backoff, Pace, Pacer, Run, Worker, WorkerError, chain};
 use torus_blockstore::VolumeId;
 use torus_metadata_core::{
     Command, ContentVersion, FeatureLevel, Feed, Known, Queries, Refusal, Share, View, Volume,
@@ -54,7 +54,7 @@ pub fn subject(name: &str, id: VolumeId) -> String {
 
 /// A kind of maintenance. Each has its own worker, so a long compaction does not delay sweeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Chore {
+pub(crate) enum UpkeepKind {
     Sweep,
     Compaction,
     Count,
@@ -68,7 +68,7 @@ pub(crate) struct Shared {
 
 pub(crate) struct ChoreWorker {
     shared: Rc<Shared>,
-    chore: Chore,
+    kind: UpkeepKind,
     done: BTreeMap<VolumeId, Done>,
 }
 
@@ -83,8 +83,8 @@ struct Done {
 }
 
 impl ChoreWorker {
-    pub(crate) fn new(shared: Rc<Shared>, chore: Chore) -> Self {
-        Self { shared, chore, done: BTreeMap::new() }
+    pub(crate) fn new(shared: Rc<Shared>, kind: UpkeepKind) -> Self {
+        Self { shared, kind, done: BTreeMap::new() }
     }
 
     /// The volumes that need the chore. `None` while this peer has no share.
@@ -95,7 +95,7 @@ impl ChoreWorker {
         self.done.retain(|id, _| all.volumes.contains_key(id));
         let is_due = |volume: &&Volume| {
             self.done.get(&volume.id).is_none_or(|done| {
-                done.version != Some(self.chore.version(volume))
+                done.version != Some(self.kind.version(volume))
                     && (is_requested || done.next <= Some(Instant::now()))
             })
         };
@@ -104,20 +104,20 @@ impl ChoreWorker {
     }
 
     fn applies(&self, volume: &Volume) -> bool {
-        match self.chore {
-            Chore::Sweep => {
+        match self.kind {
+            UpkeepKind::Sweep => {
                 let is_closed = volume.lock.is_none()
                     && volume.head.is_some()
                     && matches!(volume.feed, None | Some(Feed::Standby));
                 (is_closed && !volume.is_clean) || has_lost_forwardings(volume)
             }
             // A compaction would fail on the lost blocks, and would abort the compaction that repairs them.
-            Chore::Compaction if needs_repair(volume) => false,
-            Chore::Compaction => {
+            UpkeepKind::Compaction if needs_repair(volume) => false,
+            UpkeepKind::Compaction => {
                 Compactor::applies_to(volume)
                     || (volume.compaction.running.is_some() && volume.trashed.is_none())
             }
-            Chore::Count => {
+            UpkeepKind::Count => {
                 volume.trashed.is_none() && is_slow_to_count(volume, self.shared.host.block_size())
             }
         }
@@ -128,13 +128,13 @@ impl ChoreWorker {
         services: &Services,
         volume: &Volume,
         must_stop: &dyn Fn() -> bool,
-    ) -> Result<(), Setback> {
-        let (shared, chore) = (&self.shared, self.chore);
+    ) -> Result<(), WorkerError> {
+        let (shared, kind) = (&self.shared, self.kind);
         let (done, mut began) = (self.done.entry(volume.id).or_default(), Instant::now());
-        match chore {
-            Chore::Sweep => in_time(Box::pin(shared.sweep(services, volume))).await?,
-            Chore::Count => in_time(Box::pin(count(services, volume))).await?,
-            Chore::Compaction => {
+        match kind {
+            UpkeepKind::Sweep => in_time(Box::pin(shared.sweep(services, volume))).await?,
+            UpkeepKind::Count => in_time(Box::pin(count(services, volume))).await?,
+            UpkeepKind::Compaction => {
                 // The surveys are taken out, so that a panic cannot leave them half updated.
                 let mut surveys = take(&mut done.surveys);
                 let compacted =
@@ -143,18 +143,18 @@ impl ChoreWorker {
                 compacted?;
             }
         }
-        done.version = Some(chore.version(volume));
-        done.next = Some(Instant::now() + chore.rest_after(began.elapsed()));
+        done.version = Some(kind.version(volume));
+        done.next = Some(Instant::now() + kind.rest_after(began.elapsed()));
         Ok(())
     }
 }
 
 impl Worker for ChoreWorker {
     fn name(&self) -> &'static str {
-        match self.chore {
-            Chore::Sweep => "sweep",
-            Chore::Compaction => "compaction",
-            Chore::Count => "snapshot-space",
+        match self.kind {
+            UpkeepKind::Sweep => "sweep",
+            UpkeepKind::Compaction => "compaction",
+            UpkeepKind::Count => "snapshot-space",
         }
     }
 
@@ -162,18 +162,20 @@ impl Worker for ChoreWorker {
         sleep(INTERVAL).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         let host = Rc::clone(&self.shared.host);
         if run.is_requested() {
             host.view().catch_up().await?;
         }
         let due = self.due(run.is_requested());
         let (mut services, must_stop) = (None, run.stop_signal());
-        for id in due.ok_or_else(|| Setback::postponed("this peer does not count as present"))? {
+        for id in
+            due.ok_or_else(|| WorkerError::postponed("this peer does not count as present"))?
+        {
             let volume = host.view().read().volume(id, Volume::clone);
             let Some(volume) = volume.filter(|volume| self.applies(volume)) else { continue };
             // Reads may be waiting for a forwarding that was lost.
-            let is_urgent = self.chore == Chore::Sweep && has_lost_forwardings(&volume);
+            let is_urgent = self.kind == UpkeepKind::Sweep && has_lost_forwardings(&volume);
             let backoff = if is_urgent { INTERVAL.into() } else { RETRY };
             let work = async {
                 self.tend(services.get_or_insert_with(|| host.services()), &volume, &must_stop)
@@ -185,7 +187,7 @@ impl Worker for ChoreWorker {
     }
 }
 
-impl Chore {
+impl UpkeepKind {
     fn version(self, volume: &Volume) -> (ContentVersion, bool) {
         (volume.content_version(), self == Self::Compaction && volume.closed_head().is_some())
     }
@@ -202,8 +204,8 @@ impl Shared {
         Self { host, pacer: Pacer::new(PACE) }
     }
 
-    async fn sweep(&self, services: &Services, volume: &Volume) -> Result<(), Setback> {
-        let missed = || Setback::postponed("some peers do not answer; see 'torusctl status'");
+    async fn sweep(&self, services: &Services, volume: &Volume) -> Result<(), WorkerError> {
+        let missed = || WorkerError::postponed("some peers do not answer; see 'torusctl status'");
         if has_lost_forwardings(volume) && can_record(services).await? {
             let is_complete = recover_forwardings(services, volume, self.host.options()).await?;
             return if is_complete { Ok(()) } else { Err(missed()) };
@@ -226,7 +228,7 @@ impl Shared {
         surveys: &mut Surveys,
         began: &mut Instant,
         must_stop: &dyn Fn() -> bool,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), WorkerError> {
         // A compaction is still recorded: it has failed, or its peer has died or is no longer responsible for this
         // volume.
         let ended = match volume.compaction.running {
@@ -262,7 +264,7 @@ impl Shared {
         }
         drop(compactor);
         abandon_compaction(services, volume.id).await?;
-        Err(Setback::postponed("it was paused before the end"))
+        Err(WorkerError::postponed("it was paused before the end"))
     }
 }
 
@@ -270,7 +272,7 @@ impl Shared {
 async fn abandon_compaction(
     services: &Services,
     volume: VolumeId,
-) -> Result<Option<Volume>, Setback> {
+) -> Result<Option<Volume>, WorkerError> {
     let read = async || {
         services.meta.volume_by_id(volume).await.map(|found| found.map(|(_, volume)| volume))
     };
@@ -280,9 +282,9 @@ async fn abandon_compaction(
     Ok(read().await?)
 }
 
-async fn count(services: &Services, volume: &Volume) -> Result<(), Setback> {
+async fn count(services: &Services, volume: &Volume) -> Result<(), WorkerError> {
     if !can_record(services).await? {
-        return Err(Setback::until_upgraded());
+        return Err(WorkerError::until_upgraded());
     }
     let usage = snapshot_usage(services, volume).await.map_err(Error::from)?;
     let (all, own) = (usage.all, usage.own.into_iter().collect());
@@ -290,16 +292,16 @@ async fn count(services: &Services, volume: &Volume) -> Result<(), Setback> {
     Ok(())
 }
 
-async fn in_time<T>(work: LocalBoxFuture<'_, Result<T, Setback>>) -> Result<T, Setback> {
-    let late = |_| Setback::Failed(format!("it has not ended in {} s", TIMEOUT.as_secs()));
+async fn in_time<T>(work: LocalBoxFuture<'_, Result<T, WorkerError>>) -> Result<T, WorkerError> {
+    let late = |_| WorkerError::Failed(format!("it has not ended in {} s", TIMEOUT.as_secs()));
     timeout(TIMEOUT, work).await.map_err(late)?
 }
 
 /// Postpones the work after expected errors. A full cluster is reported separately. A conflict means that the volume
 /// has changed, or that older clients use it.
-fn setback(error: Error) -> Setback {
+fn setback(error: Error) -> WorkerError {
     match error {
-        Error::NoSpace | Error::Refused(Refusal::Conflict) => Setback::Postponed(chain(&error)),
+        Error::NoSpace | Error::Refused(Refusal::Conflict) => WorkerError::Postponed(chain(&error)),
         error => error.into(),
     }
 }
@@ -323,6 +325,6 @@ fn old_clone(known: &Known, parent: &Volume) -> Option<String> {
     known.all.as_ref()?.volumes.values().find(is_old).map(|it| it.name.clone())
 }
 
-async fn can_record(services: &Services) -> Result<bool, Setback> {
+async fn can_record(services: &Services) -> Result<bool, WorkerError> {
     Ok(services.meta.level().await? >= FeatureLevel::COMPACTION)
 }

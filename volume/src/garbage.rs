@@ -16,8 +16,8 @@ use std::collections::BinaryHeap;
 use torus_blockstore::{BlockIndex, INodeIndex, Space};
 use torus_metadata_core::Mark;
 
-use crate::moment::Moment;
 use crate::record::PAGE;
+use crate::snapshot_position::SnapshotPosition;
 use crate::table::{BlockTable, Entry};
 
 /// A survey finds `MIN_VICTIMS` victims, or one per `BLOCKS_PER_VICTIM` blocks if that is more. So its cost per victim
@@ -71,7 +71,7 @@ pub(crate) fn has_excess_garbage(live: u64, garbage: u64) -> bool {
 #[derive(Debug)]
 pub(crate) struct Survey {
     block_size: u32,
-    pinned: Option<Moment>,
+    pinned: Option<SnapshotPosition>,
     cold: Option<Mark>,
     end: (INodeIndex, BlockIndex),
     limit: GarbageLimit,
@@ -88,7 +88,7 @@ impl Survey {
     /// which ages are counted.
     pub(crate) fn new(
         block_size: u32,
-        pinned: Option<Moment>,
+        pinned: Option<SnapshotPosition>,
         end: (INodeIndex, BlockIndex),
         limit: GarbageLimit,
     ) -> Self {
@@ -212,8 +212,12 @@ mod tests {
         end: (INodeIndex, BlockIndex),
         limit: GarbageLimit,
     ) -> Found {
-        let pinned =
-            pinned.map(|position| Moment { id: SnapshotId(1), position, inode: INODE, lineage: 0 });
+        let pinned = pinned.map(|position| SnapshotPosition {
+            id: SnapshotId(1),
+            position,
+            inode: INODE,
+            lineage: 0,
+        });
         let mut survey = Survey::new(128 * PAGE, pinned, end, limit);
         while !survey.step(table) {}
         Found { stored: survey.stored, victims: survey.victims() }

@@ -21,7 +21,7 @@ use torus_metadata_core::{Step, WriterRequestId};
 use crate::Error;
 
 /// How long a volume waits for the others.
-fn patience(step: Step) -> Duration {
+fn time_limit(step: Step) -> Duration {
     match step {
         // A volume that follows a silent member of the metadata group notices that after 7 s.
         Step::Ready => Duration::from_secs(30),
@@ -51,7 +51,7 @@ impl Groups {
         let mut arrived = self.note(request, step, volume);
         async move {
             let all = arrived.wait_for(|arrived| arrived.is_superset(&members));
-            let is_complete = matches!(timeout(patience(step), all).await, Ok(Ok(_)));
+            let is_complete = matches!(timeout(time_limit(step), all).await, Ok(Ok(_)));
             if is_complete { Ok(()) } else { Err(Error::Scattered) }
         }
     }

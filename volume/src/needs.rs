@@ -12,7 +12,7 @@ use crate::Services;
 use crate::block_bits::BlockBits;
 use crate::checkpoint::{INodeStore, LoadError};
 use crate::forwarding::{Forwardings, manifest_block, marked};
-use crate::moment::KeptLog;
+use crate::snapshot_position::KeptLog;
 
 #[derive(Debug, Default)]
 pub struct Needs {

@@ -51,9 +51,9 @@ impl Reach {
 /// Each move delays flushes, and costs a short block and a checkpoint. A peer that is up but refuses writes seems
 /// to return after each failed write.
 #[derive(Debug, Default)]
-pub(crate) struct Returns(BTreeMap<PeerId, (Instant, Backoff)>);
+pub(crate) struct RejoinBackoff(BTreeMap<PeerId, (Instant, Backoff)>);
 
-impl Returns {
+impl RejoinBackoff {
     /// Whether the log should move from the `present` reach to the `possible` one. If so, the move is noted.
     pub(crate) fn admit(&mut self, present: &Reach, possible: &Reach, now: Instant) -> bool {
         self.0.retain(|_, (due, _)| now < *due + LONGEST_PAUSE);
@@ -91,9 +91,9 @@ mod tests {
 
     #[test]
     fn only_a_move_that_adds_no_safety_and_no_other_peer_must_wait() {
-        let (mut returns, start) = (Returns::default(), Instant::now());
+        let (mut rejoins, start) = (RejoinBackoff::default(), Instant::now());
         let mut admit = |present, second| {
-            returns.admit(&present, &reach(&[], 3), start + Duration::from_secs(second))
+            rejoins.admit(&present, &reach(&[], 3), start + Duration::from_secs(second))
         };
         let moves: Vec<u64> = (0..1000).filter(|second| admit(reach(&[1], 3), *second)).collect();
         assert_eq!(moves, [0, 10, 30, 70, 150, 310, 610, 910]);

@@ -9,7 +9,7 @@ use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata_core::{Command, FeatureLevel, MetadataService, Meter, Queries};
 
 /// How long a request must wait to count as stalled. This is longer than any failover.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_THRESHOLD: Duration = Duration::from_secs(30);
 const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_REPORT: u32 = 5;
 
@@ -32,7 +32,7 @@ pub(crate) async fn report(
         if throttled != before {
             unthrottled_since = Instant::now();
         }
-        let is_stalled = longest_wait.min(unthrottled_since.elapsed()) >= PATIENCE;
+        let is_stalled = longest_wait.min(unthrottled_since.elapsed()) >= STALL_THRESHOLD;
         // A stall is reported repeatedly, because retaking the lock clears the flag.
         if (is_stalled || is_reported)
             && meta.level().await.is_ok_and(|it| it >= FeatureLevel::STATES)

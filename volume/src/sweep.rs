@@ -18,9 +18,9 @@ pub(crate) use self::keepers::Scope;
 use crate::block_bits::BlockBits;
 use crate::cluster::Cluster;
 use crate::forwarding::unmarked;
-use crate::moment::{KeptLog, Moment, is_before};
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
+use crate::snapshot_position::{KeptLog, SnapshotPosition, is_before};
 use crate::{Error, Options, Services};
 
 /// Blocks that are deleted together.
@@ -35,7 +35,7 @@ pub(crate) struct Sweep {
     pub(crate) scope: Scope,
     pub(crate) log: KeptLog,
     /// The snapshots that keep data, each with its checkpoint, oldest first.
-    pub(crate) snapshots: Vec<(Moment, INodeRef)>,
+    pub(crate) snapshots: Vec<(SnapshotPosition, INodeRef)>,
     /// The checkpoint of a snapshot that keeps only its map.
     pub(crate) map: Option<INodeRef>,
     pub(crate) forwardings: Vec<Forwarding>,
@@ -82,8 +82,10 @@ pub(crate) async fn sweep_now(cluster: &Cluster, volume: &Volume) -> Result<bool
     let Some(head) = &volume.head else { return Ok(false) };
     let (snapshots, map): (Vec<_>, Vec<_>) =
         volume.snapshots.iter().partition(|it| it.keeps_data());
-    let snapshots: Vec<_> =
-        snapshots.iter().map(|it| (Moment::of(volume.id, it), it.head.inode_ref())).collect();
+    let snapshots: Vec<_> = snapshots
+        .iter()
+        .map(|it| (SnapshotPosition::of(volume.id, it), it.head.inode_ref()))
+        .collect();
     let moments: Vec<_> = snapshots.iter().map(|(moment, _)| *moment).collect();
     let scope = match volume.unswept.is_empty() {
         true => Scope::all(),

@@ -21,7 +21,7 @@ use torus_blockstore::{BlockIndex, BlockKind, BlockRef, BlockSpec, INodeIndex, S
 pub(crate) use self::format::{Listed, blocks_of_part, encode_tally};
 pub(crate) use self::totals::Totals;
 use self::totals::stored_bytes;
-use crate::moment::KeptLog;
+use crate::snapshot_position::KeptLog;
 
 /// Numbers per stored part.
 pub(crate) const PART_NUMBERS: u32 = 1024;

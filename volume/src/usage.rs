@@ -18,8 +18,8 @@ use crate::extent::StoredRun;
 use crate::format::may_be_compressed;
 use crate::forwarding::marked;
 use crate::map::SharedMap;
-use crate::moment::KeptLog;
 use crate::record::PAGE;
+use crate::snapshot_position::KeptLog;
 use crate::table::{Entry, Totals};
 use crate::{Options, Services};
 

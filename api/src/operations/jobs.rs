@@ -105,14 +105,14 @@ async fn show(call: &Call, path: OfJob, _: Empty) -> Result<Job, Failure> {
 
 async fn cancel(call: &Call, path: OfJob, body: Cancellation) -> Result<Empty, Failure> {
     let ((jobs, record), job) = (path.find(call, Admin).await?, path.job);
-    let sequel = super::named(&record.operation).and_then(|it| it.sequel.as_ref());
-    let sequel = sequel.ok_or_else(not_cancellable)?;
+    let continuation = super::named(&record.operation).and_then(|it| it.continuation.as_ref());
+    let continuation = continuation.ok_or_else(not_cancellable)?;
     let task = wait_for(BEGIN_TIMEOUT, async || match jobs.find(job).await? {
         now if now.state() == JobState::Running => Ok(now.task),
         _ => Err(Failure::new(Code::WrongState, "this job has ended")),
     });
     let early =
         || Failure::new(Code::Conflict, "this job is still starting").with_hint("try again");
-    (sequel.cancel)(call, &task.await?.ok_or_else(early)?, body.force).await?;
+    (continuation.cancel)(call, &task.await?.ok_or_else(early)?, body.force).await?;
     jobs.mark_cancelled(job).await.map(|()| Empty {})
 }

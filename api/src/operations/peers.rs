@@ -117,7 +117,8 @@ lists! {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Verdict {
+#[schemars(rename = "Verdict")]
+struct StopCheck {
     ok_to_stop: bool,
     reasons: Vec<String>,
 }
@@ -172,9 +173,9 @@ async fn show(call: &Call, path: OfPeers, _: Empty) -> Result<Row, Failure> {
     row.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no peer {daemon}")))
 }
 
-async fn ok_to_stop(call: &Call, path: OfPeers, _: Empty) -> Result<Verdict, Failure> {
+async fn ok_to_stop(call: &Call, path: OfPeers, _: Empty) -> Result<StopCheck, Failure> {
     let reasons = stop::check(&call.cluster, &[path.peer.name()?]).await?.reasons;
-    Ok(Verdict { ok_to_stop: reasons.is_empty(), reasons })
+    Ok(StopCheck { ok_to_stop: reasons.is_empty(), reasons })
 }
 
 async fn add(call: &Call, path: OfPeers, _: Empty) -> Result<Warnings, Failure> {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_base::{Backoff, Run, Setback, Worker};
+use torus_base::{Backoff, Run, Worker, WorkerError};
 use torus_blockstore::PeerId;
 use torus_metadata_core::{Known, Peer, Presence, Volume};
 use torus_upkeep::{VolumeHost, subject};
@@ -27,7 +27,7 @@ impl Worker for CatchUp<'_> {
         sleep(INTERVAL).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         let left = left_behind(self.0, &self.0.host.view().read());
         for volume in left {
             run.attempt(subject(&volume.name, volume.id), RETRY, recover(self.0, &volume)).await;
@@ -45,7 +45,7 @@ fn left_behind(agent: &Agent, known: &Known) -> Vec<Volume> {
     volumes.filter(is_left).filter(|it| own.is_behind_with(it)).cloned().collect()
 }
 
-async fn recover(agent: &Agent, volume: &Volume) -> Result<(), Setback> {
+async fn recover(agent: &Agent, volume: &Volume) -> Result<(), WorkerError> {
     let services = agent.services();
     let needs = log_needs(&services, volume)
         .await
@@ -56,7 +56,7 @@ async fn recover(agent: &Agent, volume: &Volume) -> Result<(), Setback> {
     let has_good = |end: &Vec<PeerId>| end.iter().filter_map(|id| peers.get(id)).any(is_good);
     // A recovery that has to wait would keep clients from the lock, and from the error that says what is missing.
     if !needs.peers.iter().all(has_good) {
-        return Err(Setback::postponed("no other peer with the end of its log is up"));
+        return Err(WorkerError::postponed("no other peer with the end of its log is up"));
     }
     let options = Options { keeps_writer: true, ..agent.options.clone() };
     open((*services).clone(), &volume.name, options).await?.close().await?;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::sleep;
-use torus_base::{Backoff, Run, Setback, Worker};
+use torus_base::{Backoff, Run, Worker, WorkerError};
 
 use crate::error::Result;
 use crate::ids::ObjectId;
@@ -55,7 +55,7 @@ impl Worker for Locker<'_> {
         sleep(INTERVAL).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         let agent = self.agent;
         let mut due = agent.share_of_series(self.local, |it| it.lock_for_ms.is_some()).await?;
         due.retain(|(store, series)| work_for(store, &series.value) == Some(self.locks));
@@ -68,7 +68,7 @@ impl Worker for Locker<'_> {
                 let record = |it: &mut Series| it.lock_failure = Some(failure.clone());
                 // If this fails too, the next attempt records its own failure.
                 let _ = agent.tables.update(&key, record).await;
-                Err(error.setback())
+                Err(error.into_worker_error())
             };
             if run.attempt(agent.subject(&series), RETRY, work).await.is_none() {
                 self.interrupted.insert(series.folder, progress);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use torus_base::{Panic, Run, Setback, Worker, catch_panic};
+use torus_base::{Panic, Run, Worker, WorkerError, catch_panic};
 use torus_blockstore::PeerId;
 use torus_metadata_core::{Presence, Revision};
 
@@ -22,7 +22,7 @@ const OFTEN: Duration = Duration::from_secs(10);
 /// The same for a server, which may charge for requests or limit connections.
 const RARELY: Duration = Duration::from_secs(300);
 /// A folder that takes longer hangs. The requests to a server may queue behind those of jobs, and have time limits of their own.
-const PATIENCE: Duration = Duration::from_secs(20);
+const FOLDER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Characters of an error. Each peer may have one in the same record.
 const LINE_MAX: usize = 400;
 
@@ -79,9 +79,9 @@ impl<'a> StoreChecker<'a> {
         }
     }
 
-    /// Notes the checks that have ended, or end within `patience`.
-    async fn collect(&mut self, patience: Duration) {
-        let end = Instant::now() + patience;
+    /// Notes the checks that have ended, or end within `time_limit`.
+    async fn collect(&mut self, time_limit: Duration) {
+        let end = Instant::now() + time_limit;
         while let Ok(Some(Ok((address, revision, result)))) =
             timeout_at(end, self.checks.join_next()).await
         {
@@ -101,16 +101,18 @@ impl Worker for StoreChecker<'_> {
         sleep(IDLE_TICK / 2).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         self.changed = self.agent.host.changed();
         self.collect(Duration::ZERO).await;
         let Some((own, _)) = self.agent.host.peer() else { return Ok(()) };
         self.local.refresh(&mut self.stores).await?;
         self.start_checks(own, run.is_requested());
         if run.is_requested() {
-            self.collect(PATIENCE).await;
+            self.collect(FOLDER_TIMEOUT).await;
             if !self.checks.is_empty() {
-                return Err(Setback::postponed("a store does not answer; see 'torusctl status'"));
+                return Err(WorkerError::postponed(
+                    "a store does not answer; see 'torusctl status'",
+                ));
             }
             // The local copy may lack their results.
             self.agent.tables.refresh(&mut self.stores).await?;
@@ -118,7 +120,7 @@ impl Worker for StoreChecker<'_> {
         let last = |store| self.checked.get(&address_of(store))?.as_ref();
         self.stores.1.values().filter_map(last).try_for_each(|it| it.result.clone())?;
         let failure = self.stores.1.values().find_map(|it| it.value.checks.get(&own)?.as_ref());
-        failure.map_or(Ok(()), |line| Err(Setback::postponed(line)))
+        failure.map_or(Ok(()), |line| Err(WorkerError::postponed(line)))
     }
 }
 
@@ -141,8 +143,8 @@ async fn check(agent: &Agent, own: PeerId, store: &Row<StoreSettings>) {
         sleep(Duration::from_millis(random() % 2000)).await;
         open().await
     });
-    let patience = if store.value.is_folder() { PATIENCE } else { 2 * RARELY };
-    let result = match timeout(patience, &mut attempts).await {
+    let time_limit = if store.value.is_folder() { FOLDER_TIMEOUT } else { 2 * RARELY };
+    let result = match timeout(time_limit, &mut attempts).await {
         Ok(result) => result,
         Err(_) => {
             record(

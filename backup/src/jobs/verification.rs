@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use tokio::time::sleep;
-use torus_base::{Backoff, Run, Setback, Worker};
+use torus_base::{Backoff, Run, Worker, WorkerError};
 
 use crate::catalog::Verification;
 use crate::error::Result;
@@ -42,7 +42,7 @@ impl Worker for Verifier<'_> {
         sleep(INTERVAL).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         let due = find_due(self.agent, self.local).await?;
         let mut former = std::mem::take(&mut self.interrupted);
         for (store, Row { key, value: series, .. }) in due {
@@ -50,7 +50,8 @@ impl Worker for Verifier<'_> {
             verification.rate.set(store.rate);
             let period = Duration::from_millis(store.verify_every_ms.unwrap_or(0));
             let backoff = Backoff::from(RETRY.min(period));
-            let work = verify(self.agent, &key, &mut verification).map_err(Error::setback);
+            let work =
+                verify(self.agent, &key, &mut verification).map_err(Error::into_worker_error);
             if run.attempt(self.agent.subject(&series), backoff, work).await.is_none() {
                 self.interrupted.insert(series.folder, verification);
             }

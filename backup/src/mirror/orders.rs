@@ -17,7 +17,7 @@ use crate::tables::insert;
 use crate::{Agent, Description, Error, Job, Point, Row, Work};
 
 /// How long an order waits for a store that it can do without.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Mirror {
     pub(super) fn new(cluster: Uuid, store: &str, volumes: Vec<Volume>, every_ms: u64) -> Self {
@@ -155,7 +155,7 @@ impl Agent {
         let other = async { row.other(&self.store(&row.value.store).await?).await };
         // The store may be lost together with the other side.
         let other = if force {
-            timeout(PATIENCE, other).await.ok().and_then(Result::ok).flatten()
+            timeout(STORE_TIMEOUT, other).await.ok().and_then(Result::ok).flatten()
         } else {
             other.await?
         };

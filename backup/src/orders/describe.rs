@@ -2,21 +2,21 @@
 
 use futures::future::LocalBoxFuture;
 
-use super::{Answer, Order};
+use super::{Answer, BackupRequest};
 use crate::{Agent, DayStart, Manifest, Schedule};
 
 impl Agent {
     /// What an order has changed, for the audit trail.
     pub fn describe<'a>(
         &'a self,
-        order: &'a Order,
+        order: &'a BackupRequest,
         answer: &'a Answer,
     ) -> LocalBoxFuture<'a, Option<String>> {
         Box::pin(self.change_of(order, answer))
     }
 
     #[expect(clippy::too_many_lines, reason = "a table of the orders")]
-    async fn change_of(&self, order: &Order, answer: &Answer) -> Option<String> {
+    async fn change_of(&self, order: &BackupRequest, answer: &Answer) -> Option<String> {
         let backups = match &answer.backups[..] {
             few @ ([_] | [_, _] | [_, _, _]) => {
                 format!("backup {}", few.iter().map(Manifest::name).collect::<Vec<_>>().join(", "))
@@ -31,21 +31,21 @@ impl Agent {
             schedule.as_ref().map_or("off".to_owned(), |it| it.text_from(start.as_ref()))
         };
         Some(match order {
-            Order::AddStore { name, settings, .. } => {
+            BackupRequest::AddStore { name, settings, .. } => {
                 format!("add backup store {name} at {}", settings.url)
             }
-            Order::Repair { volume, .. } => {
+            BackupRequest::Repair { volume, .. } => {
                 format!("repair volume {}", self.names(&[*volume]).await)
             }
-            Order::ChangeStore { name, .. } => format!("change backup store {name}"),
-            Order::SetStore { name, settings, .. } => {
+            BackupRequest::ChangeStore { name, .. } => format!("change backup store {name}"),
+            BackupRequest::SetStore { name, settings, .. } => {
                 format!("change backup store {name} at {}", settings.url)
             }
-            Order::RemoveStore(name) => format!("remove backup store {name}"),
-            Order::SetPassphrase { store, .. } => {
+            BackupRequest::RemoveStore(name) => format!("remove backup store {name}"),
+            BackupRequest::SetPassphrase { store, .. } => {
                 format!("change the passphrase of backup store {store}")
             }
-            Order::SetSchedule { volumes, store, schedule, day_start } => {
+            BackupRequest::SetSchedule { volumes, store, schedule, day_start } => {
                 format!(
                     "set volume {}: {} {}",
                     self.names(volumes).await,
@@ -53,10 +53,10 @@ impl Agent {
                     rules(schedule, day_start)
                 )
             }
-            Order::InheritSchedule { volumes, store } => {
+            BackupRequest::InheritSchedule { volumes, store } => {
                 format!("set volume {}: {} default", self.names(volumes).await, copies(store))
             }
-            Order::SetDefault { label, store, schedule, day_start } => {
+            BackupRequest::SetDefault { label, store, schedule, day_start } => {
                 let whom =
                     label.as_ref().map_or("the cluster".to_owned(), |it| format!("label {it}"));
                 format!(
@@ -65,39 +65,45 @@ impl Agent {
                     rules(schedule, day_start)
                 )
             }
-            Order::BackUp { volumes, store, .. } => {
+            BackupRequest::BackUp { volumes, store, .. } => {
                 format!("back up {} to {store}", self.names(volumes).await)
             }
-            Order::Cancel { volume, force } => {
+            BackupRequest::Cancel { volume, force } => {
                 format!("cancel the jobs of {}{}", self.names(&[*volume]).await, by_force(force))
             }
-            Order::Propose { volume: Some(volume), .. } => {
+            BackupRequest::Propose { volume: Some(volume), .. } => {
                 format!("give volume {} its first schedules", self.names(&[*volume]).await)
             }
-            Order::List(_)
-            | Order::Measure(_)
-            | Order::Propose { volume: None, .. }
-            | Order::Verify(_)
-            | Order::PlanRestore { .. }
-            | Order::Probe(_)
-            | Order::Prune { is_trial: true, .. } => return None,
-            Order::Delete(choice) | Order::Prune { choice, .. } => {
+            BackupRequest::List(_)
+            | BackupRequest::Measure(_)
+            | BackupRequest::Propose { volume: None, .. }
+            | BackupRequest::Verify(_)
+            | BackupRequest::PlanRestore { .. }
+            | BackupRequest::Probe(_)
+            | BackupRequest::Prune { is_trial: true, .. } => return None,
+            BackupRequest::Delete(choice) | BackupRequest::Prune { choice, .. } => {
                 format!("delete {backups} from {}", choice.store)
             }
-            Order::Restore { choice, name: None, .. } => {
+            BackupRequest::Restore { choice, name: None, .. } => {
                 format!("restore {backups} from {}", choice.store)
             }
-            Order::Restore { choice, name: Some(name), .. } => {
+            BackupRequest::Restore { choice, name: Some(name), .. } => {
                 format!("restore {backups} from {} as {name}", choice.store)
             }
-            Order::Import { name, .. } => format!("import volume {name} from an address"),
-            Order::AddMirror { name, store, volumes, .. } => {
+            BackupRequest::Import { name, .. } => format!("import volume {name} from an address"),
+            BackupRequest::AddMirror { name, store, volumes, .. } => {
                 format!("add mirror {name} of {} through {store}", self.names(volumes).await)
             }
-            Order::FollowMirror { name, store } => format!("follow mirror {name} through {store}"),
-            Order::Promote { name, force } => format!("promote mirror {name}{}", by_force(force)),
-            Order::Demote { name, discard } => format!("demote mirror {name}{}", by_force(discard)),
-            Order::RemoveMirror(name) => format!("remove mirror {name}"),
+            BackupRequest::FollowMirror { name, store } => {
+                format!("follow mirror {name} through {store}")
+            }
+            BackupRequest::Promote { name, force } => {
+                format!("promote mirror {name}{}", by_force(force))
+            }
+            BackupRequest::Demote { name, discard } => {
+                format!("demote mirror {name}{}", by_force(discard))
+            }
+            BackupRequest::RemoveMirror(name) => format!("remove mirror {name}"),
         })
     }
 }

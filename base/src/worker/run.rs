@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::control::Control;
-use super::state::{Setback, Subject};
+use super::state::{Subject, WorkerError};
 use crate::{Backoff, catch_panic};
 
 /// An attempt that fails late is followed by a pause of this many times its duration, up to a limit.
@@ -18,7 +18,7 @@ const REST_MAX: Duration = Duration::from_secs(600);
 pub struct Run<'a> {
     control: &'a Control,
     requests: Vec<oneshot::Sender<Result<(), String>>>,
-    /// The subjects that still need work. The setbacks of others are forgotten.
+    /// The subjects that still need work. The errors of others are forgotten.
     subjects: BTreeSet<Subject>,
 }
 
@@ -39,13 +39,13 @@ impl<'a> Run<'a> {
         move || control.read(|state| state.must_stop)
     }
 
-    /// Does the work for one of several subjects, such as `volume db`. A setback or a panic holds up only that subject: it
+    /// Does the work for one of several subjects, such as `volume db`. An error or a panic holds up only that subject: it
     /// is skipped until its pause is over. So each run must offer all subjects that need work.
     pub async fn attempt<T>(
         &mut self,
         subject: String,
         backoff: Backoff,
-        work: impl Future<Output = Result<T, Setback>>,
+        work: impl Future<Output = Result<T, WorkerError>>,
     ) -> Option<T> {
         let (subject, began) = (Some(subject), Instant::now());
         self.subjects.insert(subject.clone());
@@ -62,9 +62,9 @@ impl<'a> Run<'a> {
                 state.streaks.remove(&subject);
                 Some(done)
             }
-            Err(setback) => {
+            Err(error) => {
                 let pause = backoff.after(count).max(REST_MAX.min(began.elapsed() * REST_FACTOR));
-                state.note(self.control.name, subject, setback, pause);
+                state.note(self.control.name, subject, error, pause);
                 None
             }
         })
@@ -82,25 +82,25 @@ impl<'a> Run<'a> {
         })
     }
 
-    pub(super) fn end(self, result: Result<(), Setback>) {
-        let setback = self.control.change(|state| {
+    pub(super) fn end(self, result: Result<(), WorkerError>) {
+        let error = self.control.change(|state| {
             match result {
-                Err(setback) => state.note(self.control.name, None, setback, Duration::ZERO),
+                Err(error) => state.note(self.control.name, None, error, Duration::ZERO),
                 Ok(()) if state.must_stop => {}
                 Ok(()) => state.streaks.retain(|subject, _| self.subjects.contains(subject)),
             }
             let stopped = state.must_stop.then(|| "it was paused before the end".to_owned());
-            let setback = stopped.or_else(|| state.setback());
-            if setback.is_none() {
+            let error = stopped.or_else(|| state.worst_error());
+            if error.is_none() {
                 state.succeeded = Some(Instant::now());
             }
             state.runs += 1;
             state.is_running = false;
-            setback
+            error
         });
         for request in self.requests {
             // The caller may be gone.
-            drop(request.send(setback.clone().map_or(Ok(()), Err)));
+            drop(request.send(error.clone().map_or(Ok(()), Err)));
         }
     }
 }

@@ -18,14 +18,14 @@ const FAILING_TIME: Duration = Duration::from_secs(300);
 
 /// Why work was not done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Setback {
+pub enum WorkerError {
     /// It waits for something that is reported elsewhere, such as a peer that is down. This is no failure.
     Postponed(String),
     Failed(String),
     Panicked(String),
 }
 
-impl Setback {
+impl WorkerError {
     pub fn postponed(why: impl Into<String>) -> Self {
         Self::Postponed(why.into())
     }
@@ -40,19 +40,19 @@ impl Setback {
     }
 }
 
-impl<E: Error> From<E> for Setback {
+impl<E: Error> From<E> for WorkerError {
     fn from(error: E) -> Self {
         Self::Failed(chain(&error))
     }
 }
 
-impl From<Panic> for Setback {
+impl From<Panic> for WorkerError {
     fn from(Panic(message): Panic) -> Self {
         Self::Panicked(message)
     }
 }
 
-impl fmt::Display for Setback {
+impl fmt::Display for WorkerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Postponed(why) | Self::Failed(why) => f.write_str(why),
@@ -93,12 +93,12 @@ pub struct WorkerStatus {
     pub error_age_ms: Option<u64>,
 }
 
-/// What a setback is about: the name of a subject, or `None` for a run as a whole.
+/// What an error is about: the name of a subject, or `None` for a run as a whole.
 pub(super) type Subject = Option<String>;
 
-/// The setbacks of one subject since its last success.
+/// The errors of one subject since its last success.
 pub(super) struct Streak {
-    last: Setback,
+    last: WorkerError,
     pub(super) count: u32,
     /// How many of the last ones were failures, and when the first of those was.
     failures: Option<(u32, Instant)>,
@@ -126,15 +126,21 @@ impl RunState {
         !self.is_paused || !self.requests.is_empty()
     }
 
-    /// Remembers a setback. Logs it if it begins a streak, or makes it a problem.
-    pub(super) fn note(&mut self, worker: &str, subject: Subject, last: Setback, pause: Duration) {
+    /// Remembers an error. Logs it if it begins a streak, or makes it a problem.
+    pub(super) fn note(
+        &mut self,
+        worker: &str,
+        subject: Subject,
+        last: WorkerError,
+        pause: Duration,
+    ) {
         let now = Instant::now();
         let error = line(&subject, &last);
         let former = self.streaks.remove(&subject);
         let (earlier, since) = former.as_ref().and_then(|it| it.failures).unwrap_or((0, now));
         let failures = last.is_failure().then_some((earlier.saturating_add(1), since));
         let kept_failing = former.as_ref().is_some_and(|it| it.keeps_failing);
-        let keeps_failing = matches!(last, Setback::Panicked(_))
+        let keeps_failing = matches!(last, WorkerError::Panicked(_))
             || (kept_failing && last.is_failure())
             || failures.is_some_and(|(count, _)| count >= FAILURES && now - since >= FAILING_TIME);
         if keeps_failing && !kept_failing {
@@ -153,8 +159,8 @@ impl RunState {
         self.streaks.insert(subject, streak);
     }
 
-    /// The worst of the present setbacks.
-    pub(super) fn setback(&self) -> Option<String> {
+    /// The worst of the present errors.
+    pub(super) fn worst_error(&self) -> Option<String> {
         let worst = self.streaks.iter().max_by_key(|(_, it)| (it.keeps_failing, it.failures));
         worst.map(|(subject, streak)| line(subject, &streak.last))
     }
@@ -166,7 +172,7 @@ impl RunState {
             is_paused: self.is_paused,
             is_running: self.is_running,
             keeps_failing: self.streaks.values().any(|streak| streak.keeps_failing),
-            setback: self.setback(),
+            setback: self.worst_error(),
             runs: self.runs,
             failures: self.failures,
             success_age_ms: self.succeeded.map(age_ms),
@@ -176,9 +182,9 @@ impl RunState {
     }
 }
 
-fn line(subject: &Subject, setback: &Setback) -> String {
+fn line(subject: &Subject, error: &WorkerError) -> String {
     match subject {
-        Some(subject) => format!("{subject}: {setback}"),
-        None => setback.to_string(),
+        Some(subject) => format!("{subject}: {error}"),
+        None => error.to_string(),
     }
 }

@@ -11,7 +11,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Waits ten seconds, and runs its closure.
 struct Scripted<F>(&'static str, F);
 
-impl<F: AsyncFnMut(&mut Run<'_>) -> Result<(), Setback>> Worker for Scripted<F> {
+impl<F: AsyncFnMut(&mut Run<'_>) -> Result<(), WorkerError>> Worker for Scripted<F> {
     fn name(&self) -> &'static str {
         self.0
     }
@@ -20,14 +20,14 @@ impl<F: AsyncFnMut(&mut Run<'_>) -> Result<(), Setback>> Worker for Scripted<F> 
         sleep(10 * SECOND).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         self.1(run).await
     }
 }
 
 /// Runs `script` beside a worker called `it`.
 async fn beside(
-    work: impl AsyncFnMut(&mut Run<'_>) -> Result<(), Setback>,
+    work: impl AsyncFnMut(&mut Run<'_>) -> Result<(), WorkerError>,
     script: impl AsyncFnOnce(&Workers),
 ) {
     let workers = Workers::default();
@@ -47,8 +47,8 @@ fn handle(workers: &Workers) -> WorkerHandle {
     workers.find("it").unwrap()
 }
 
-fn failed() -> Result<(), Setback> {
-    Err(Setback::Failed("broken".to_owned()))
+fn failed() -> Result<(), WorkerError> {
+    Err(WorkerError::Failed("broken".to_owned()))
 }
 
 #[tokio::test(start_paused = true)]
@@ -64,7 +64,7 @@ async fn failures_back_off_until_a_success() {
 
 #[tokio::test(start_paused = true)]
 async fn only_failures_that_last_are_a_problem_and_the_error_outlives_them() {
-    let result = RefCell::new(Err(Setback::postponed("a peer is down")));
+    let result = RefCell::new(Err(WorkerError::postponed("a peer is down")));
     let work = async |_: &mut Run<'_>| result.borrow().clone();
     beside(work, async |workers| {
         sleep(1001 * SECOND).await;
@@ -186,7 +186,7 @@ async fn a_request_ends_with_its_worker() {
 
         async fn wait(&mut self) {}
 
-        async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+        async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
             std::future::pending().await
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use torus_backup::{Error, Job, Order, Row, Series, Work};
+use torus_backup::{BackupRequest, Error, Job, Row, Series, Work};
 use torus_blockstore::VolumeId;
 use torus_metadata::{Queries, Volume};
 
@@ -61,7 +61,10 @@ pub async fn begin(
     let (before, mut jobs) = (cluster.query(Queries::volumes).await?.revision.0, Vec::new());
     for volumes in selection::groups(volumes, together) {
         jobs.extend(
-            cluster.order(Order::BackUp { volumes, store: store.to_owned(), is_full }).await?.jobs,
+            cluster
+                .order(BackupRequest::BackUp { volumes, store: store.to_owned(), is_full })
+                .await?
+                .jobs,
         );
     }
     Ok(Begun { before, jobs })
@@ -226,5 +229,5 @@ pub async fn cancel(
     volume: VolumeId,
     force: bool,
 ) -> Result<Vec<String>, Failure> {
-    Ok(cluster.order(Order::Cancel { volume, force }).await?.warnings)
+    Ok(cluster.order(BackupRequest::Cancel { volume, force }).await?.warnings)
 }

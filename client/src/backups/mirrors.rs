@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use torus_backup::{Mirror, Order, Plan, Role, Row};
+use torus_backup::{BackupRequest, Mirror, Plan, Role, Row};
 use torus_metadata::Volume;
 
 use crate::cluster::Cluster;
@@ -27,7 +27,9 @@ pub async fn add(
     let volumes: Vec<_> = volumes.iter().rev().map(|it| it.id).collect();
     check_new(cluster, &name, |it| it.store == store && it.volumes == volumes).await?;
     let every_ms = every.as_millis().try_into().unwrap_or(u64::MAX);
-    cluster.order(Order::AddMirror { name: name.clone(), store, volumes, every_ms }).await?;
+    cluster
+        .order(BackupRequest::AddMirror { name: name.clone(), store, volumes, every_ms })
+        .await?;
     Ok(name)
 }
 
@@ -39,7 +41,7 @@ pub async fn follow(
 ) -> Result<Vec<String>, Failure> {
     let store = cluster.store_name(store).await?;
     check_new(cluster, name, |it| it.store == store).await?;
-    Ok(cluster.order(Order::FollowMirror { name: name.to_owned(), store }).await?.warnings)
+    Ok(cluster.order(BackupRequest::FollowMirror { name: name.to_owned(), store }).await?.warnings)
 }
 
 /// Tells a repeated command from one that clashes with another mirror, which the daemon refuses.
@@ -68,7 +70,7 @@ pub async fn without_schedules(cluster: &Cluster, mirror: &Mirror) -> Result<Vec
 
 /// Makes this cluster the primary. Returns the mirror as it is then.
 pub async fn promote(cluster: &Cluster, name: &str, force: bool) -> Result<Mirror, Failure> {
-    cluster.order(Order::Promote { name: name.to_owned(), force }).await?;
+    cluster.order(BackupRequest::Promote { name: name.to_owned(), force }).await?;
     find(cluster, name).await
 }
 
@@ -94,7 +96,7 @@ pub async fn demote(
 
 /// The first step of [`demote`].
 pub async fn begin_demotion(cluster: &Cluster, name: &str, discard: bool) -> Result<(), Failure> {
-    cluster.order(Order::Demote { name: name.to_owned(), discard }).await.map(drop)
+    cluster.order(BackupRequest::Demote { name: name.to_owned(), discard }).await.map(drop)
 }
 
 /// The second step of [`demote`]. It changes nothing.
@@ -120,7 +122,7 @@ pub async fn await_demotion(
 /// Removes a mirror from this cluster. Returns its name, and warnings.
 pub async fn remove(cluster: &Cluster, names: &[String]) -> Result<(String, Vec<String>), Failure> {
     let name = mirror_name(cluster, names).await?;
-    let warnings = cluster.order(Order::RemoveMirror(name.clone())).await?.warnings;
+    let warnings = cluster.order(BackupRequest::RemoveMirror(name.clone())).await?.warnings;
     Ok((name, warnings))
 }
 

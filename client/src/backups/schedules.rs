@@ -7,7 +7,7 @@ use std::str::FromStr;
 use clap::Args;
 use jiff::civil::Time;
 use jiff::tz::TimeZone;
-use torus_backup::{DayStart, Order, Plan, PlanKind, Row, ScheduleError};
+use torus_backup::{BackupRequest, DayStart, Plan, PlanKind, Row, ScheduleError};
 pub use torus_backup::{Proposal, Schedule};
 use torus_blockstore::VolumeId;
 use torus_metadata::{FeatureLevel, Volume};
@@ -139,7 +139,7 @@ pub async fn propose(
 ) -> Result<(), Failure> {
     if schedules.backups.is_some() || schedules.snapshots.is_some() {
         cluster.require(FeatureLevel::DEFAULT_SCHEDULES).await?;
-        cluster.order(Order::Propose { volume, schedules: schedules.clone() }).await?;
+        cluster.order(BackupRequest::Propose { volume, schedules: schedules.clone() }).await?;
     }
     Ok(())
 }
@@ -173,7 +173,7 @@ pub async fn set_default(
     day_start: Option<DayStart>,
 ) -> Result<(), Failure> {
     cluster.require(FeatureLevel::DEFAULT_SCHEDULES).await?;
-    cluster.order(Order::SetDefault { label, store, schedule, day_start }).await.map(drop)
+    cluster.order(BackupRequest::SetDefault { label, store, schedule, day_start }).await.map(drop)
 }
 
 /// The defaults, each with its label. Those of the cluster come first.
@@ -247,9 +247,9 @@ impl Groups {
         let (store, day_start) = (self.store.clone(), start.clone());
         let order = if *new == NewSchedule::Default {
             cluster.require(FeatureLevel::DEFAULT_SCHEDULES).await?;
-            Order::InheritSchedule { volumes: volumes.clone(), store }
+            BackupRequest::InheritSchedule { volumes: volumes.clone(), store }
         } else {
-            Order::SetSchedule {
+            BackupRequest::SetSchedule {
                 volumes: volumes.clone(),
                 store,
                 schedule: new.own().cloned(),

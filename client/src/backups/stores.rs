@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::time::Instant;
-use torus_backup::{Answer, Choice, Order, StoreSettings};
+use torus_backup::{Answer, BackupRequest, Choice, StoreSettings};
 use torus_base::poll;
 use torus_metadata::{FeatureLevel, Presence, Queries};
 
@@ -156,15 +156,17 @@ pub async fn change(
             (endpoint.clone().or(settings.endpoint), region.clone().or(settings.region));
         access.apply(&mut settings)?;
         options.apply(&mut settings)?;
-        warnings =
-            cluster.order(Order::SetStore { name: name.clone(), settings, secret }).await?.warnings;
+        warnings = cluster
+            .order(BackupRequest::SetStore { name: name.clone(), settings, secret })
+            .await?
+            .warnings;
     } else if is_old {
         cluster
-            .order(Order::ChangeStore { name: name.clone(), rate: options.rate, secret })
+            .order(BackupRequest::ChangeStore { name: name.clone(), rate: options.rate, secret })
             .await?;
     }
     if let Some(passphrase) = passphrase {
-        cluster.order(Order::SetPassphrase { store: name.clone(), passphrase }).await?;
+        cluster.order(BackupRequest::SetPassphrase { store: name.clone(), passphrase }).await?;
     }
     Ok((name, warnings))
 }
@@ -195,7 +197,7 @@ pub async fn failures(cluster: &Cluster, name: &str) -> Result<Vec<String>, Fail
 /// The backups stay in the store. Returns its name.
 pub async fn remove(cluster: &Cluster, name: &String) -> Result<String, Failure> {
     let name = cluster.store_name(Some(name)).await?;
-    cluster.order(Order::RemoveStore(name.clone())).await?;
+    cluster.order(BackupRequest::RemoveStore(name.clone())).await?;
     Ok(name)
 }
 
@@ -221,8 +223,9 @@ pub async fn add(cluster: &Cluster, new: &NewStore) -> Result<(String, Answer), 
         cluster.require(CHECKS).await?;
     }
     let is_written_folder = settings.is_folder() && !new.read_only;
-    let answer =
-        cluster.order(Order::AddStore { name: name.clone(), settings, secret, passphrase }).await;
+    let answer = cluster
+        .order(BackupRequest::AddStore { name: name.clone(), settings, secret, passphrase })
+        .await;
     let answer = answer.map_err(|failure| match failure.code() {
         Code::AlreadyExists if is_clash => Failure::new(Code::WrongState, failure.line())
             .with_hint("that store has another address, or differs in its encryption"),
@@ -239,7 +242,9 @@ async fn check_shared(cluster: &Cluster, name: &String, is_new: bool) -> Result<
     let Some(failure) = failures(cluster, name).await?.pop() else { return Ok(()) };
     let all = Choice { store: name.clone(), names: Vec::new(), origin: None };
     // The order may reach a peer that cannot list it.
-    if !is_new && !cluster.order(Order::List(all)).await.is_ok_and(|it| it.backups.is_empty()) {
+    if !is_new
+        && !cluster.order(BackupRequest::List(all)).await.is_ok_and(|it| it.backups.is_empty())
+    {
         return Ok(());
     }
     remove(cluster, name).await?;

@@ -12,7 +12,7 @@ use super::secret_file;
 use crate::Failure;
 
 /// How long the files may take.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const FILE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Is in memory, and only for root, like all that serves disks.
 const FOLDER: &str = "/run/torus-credentials";
 

@@ -38,14 +38,14 @@ pub async fn only_on(
     without: &[PeerId],
 ) -> Result<BTreeMap<String, Missing>, Failure> {
     let mut inquiry = Inquiry::begin(cluster).await?;
-    inquiry.roll = inquiry.roll.without(without);
-    inquiry.roll.situation.former_rings.clone_from(&metadata.former_rings);
+    inquiry.poll = inquiry.poll.without(without);
+    inquiry.poll.situation.former_rings.clone_from(&metadata.former_rings);
     let mut found = BTreeMap::new();
     for mut family in inquiry.families() {
         // First, as the job goes on.
-        family.unfilled = unfilled(cluster, &inquiry.examiner.services, family.volume()).await?;
+        family.unfilled = unfilled(cluster, &inquiry.checker.services, family.volume()).await?;
         let Some(count) = inquiry.count(&mut family).await? else { continue };
-        let causes = count.verdict(&inquiry.roll, family.volume()).causes;
+        let causes = count.verdict(&inquiry.poll, family.volume()).causes;
         let missing = causes.iter().find_map(|cause| match cause {
             Cause::Gap(Gap::List) => Some(Missing::List),
             Cause::Gap(Gap::LastWrites) => Some(Missing::LastWrites),

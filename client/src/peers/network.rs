@@ -6,7 +6,9 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 use torus_health::bad_paths;
-use torus_metadata::{FeatureLevel, Passage, Peer, Presence, Queries, Symptoms, is_loopback};
+use torus_metadata::{
+    FeatureLevel, HealthReports, LinkState, Peer, Presence, Queries, is_loopback,
+};
 
 use crate::Failure;
 use crate::cluster::{Cluster, wait_for};
@@ -31,7 +33,7 @@ pub async fn paths(cluster: &Cluster) -> Result<Vec<HostPath>, Failure> {
     Ok(paths_of(&peers, &symptoms))
 }
 
-pub fn paths_of(peers: &[Peer], symptoms: &Symptoms) -> Vec<HostPath> {
+pub fn paths_of(peers: &[Peer], symptoms: &HealthReports) -> Vec<HostPath> {
     let hosts: BTreeMap<_, _> = peers.iter().map(|it| (it.id, it.host())).collect();
     let by_hosts = symptoms
         .paths
@@ -39,17 +41,17 @@ pub fn paths_of(peers: &[Peer], symptoms: &Symptoms) -> Vec<HostPath> {
         .filter_map(|(from, path)| Some(((*hosts.get(from)?, *hosts.get(&path.to)?), path)));
     let rows = BTreeMap::from_iter(by_hosts).into_iter().map(|((from, to), path)| {
         let passing = Some(path).filter(|it| it.packet_bytes > 0);
-        let measured = passing.filter(|it| it.passage != Passage::Narrow);
+        let measured = passing.filter(|it| it.passage != LinkState::Narrow);
         HostPath {
             from: from.to_owned(),
             to: to.to_owned(),
             state: match path.passage {
-                Passage::Clear if path.loss_permille >= 20 => "congested",
-                Passage::Clear => "ok",
-                Passage::Lossy => "lossy",
-                Passage::Narrow => "mtu-mismatch",
-                Passage::Flapping => "flapping",
-                Passage::Down => "down",
+                LinkState::Clear if path.loss_permille >= 20 => "congested",
+                LinkState::Clear => "ok",
+                LinkState::Lossy => "lossy",
+                LinkState::Narrow => "mtu-mismatch",
+                LinkState::Flapping => "flapping",
+                LinkState::Down => "down",
             },
             round_trip_micros: measured.map(|it| it.round_trip_micros),
             loss_percent: measured.map(|it| f64::from(it.loss_permille) / 10.0),

@@ -16,14 +16,14 @@ use crate::{Code, Failure};
 
 /// The result of [`check`].
 #[derive(Debug)]
-pub struct Verdict {
+pub struct StopCheck {
     pub peers: Vec<Daemon>,
     /// Why they must not be stopped now. Empty if they can be.
     pub reasons: Vec<String>,
 }
 
 /// Finds out whether the peers with these names can be stopped. It changes nothing.
-pub async fn check(cluster: &Cluster, peers: &[PeerName]) -> Result<Verdict, Failure> {
+pub async fn check(cluster: &Cluster, peers: &[PeerName]) -> Result<StopCheck, Failure> {
     let Overview { group, store: Some(store), is_silent: false, .. } =
         Overview::read(cluster).await?
     else {
@@ -53,7 +53,7 @@ pub async fn check(cluster: &Cluster, peers: &[PeerName]) -> Result<Verdict, Fai
             last_copies::names(&found)
         ));
     }
-    Ok(Verdict { peers: stopping, reasons })
+    Ok(StopCheck { peers: stopping, reasons })
 }
 
 /// Two hosts that cannot reach each other work together only through a third. Without that, one of them must be dispensable.
@@ -111,10 +111,14 @@ fn too_few(group: &Group, store: &Store, stopping: &[Daemon]) -> Vec<String> {
     reasons
 }
 
+// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::StopCheck as Verdict;
+
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
-    use torus_metadata::{Passage, Path};
+    use torus_metadata::{LinkState, Path};
 
     use super::*;
     use crate::fixtures::{cluster, group, store};
@@ -168,7 +172,7 @@ mod tests {
             let [from, to] = [1, 2].map(|at| store.metadata.peers[at].id);
             let path = Path {
                 to,
-                passage: Passage::Down,
+                passage: LinkState::Down,
                 lasting_ms: 600_000,
                 round_trip_micros: 0,
                 loss_permille: 0,

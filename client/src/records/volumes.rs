@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use torus_health::Verdict;
+use torus_health::VolumeHealth;
 use torus_metadata::Volume;
 use torus_volume::{SnapshotUsage, VolumeUsage};
 
@@ -157,7 +157,7 @@ pub struct Deletion {
 }
 
 record! {
-    pub fn judged(volume: &Volume, verdict: &Verdict, metadata: &Metadata) -> ListedRecord {
+    pub fn judged(volume: &Volume, verdict: &VolumeHealth, metadata: &Metadata) -> ListedRecord {
         #[serde(flatten)]
         volume: VolumeRecord = super::volume(volume, &metadata.volumes),
         used: u64 = metadata.used(volume),

@@ -1,14 +1,14 @@
 //! The reasons for the states of volumes, in words.
 
 use torus_blockstore::{DiskClass, Spread};
-use torus_health::{Cause, Shortage, Verdict};
+use torus_health::{Cause, Shortage, VolumeHealth};
 use torus_metadata::{FeatureLevel, Gap, Loss, LostLog, Volume};
 
 use crate::size::Bytes;
 use crate::text::count;
 
 /// `None` if there is nothing to say about a healthy volume.
-pub fn reason(volume: &Volume, verdict: &Verdict, level: FeatureLevel) -> Option<String> {
+pub fn reason(volume: &Volume, verdict: &VolumeHealth, level: FeatureLevel) -> Option<String> {
     match verdict.causes.first() {
         None => {
             volume.loss().map(|loss| format!("apart from an acknowledged loss: {}", extent(loss)))
@@ -22,7 +22,7 @@ pub fn reason(volume: &Volume, verdict: &Verdict, level: FeatureLevel) -> Option
 }
 
 /// `unavailable (the metadata has no majority)`
-pub fn line(volume: &Volume, verdict: &Verdict, level: FeatureLevel) -> String {
+pub fn line(volume: &Volume, verdict: &VolumeHealth, level: FeatureLevel) -> String {
     let state = verdict.state();
     reason(volume, verdict, level).map_or(state.to_string(), |reason| format!("{state} ({reason})"))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use torus_backup::Row;
-use torus_metadata::{FeatureLevel, IssuedCredentials, Queries, Symptoms};
+use torus_metadata::{FeatureLevel, HealthReports, IssuedCredentials, Queries};
 
 use super::backups::BackupStatus;
 use super::group::Group;
@@ -39,7 +39,7 @@ pub struct Store {
     /// Those that are not revoked, if the user may list them.
     pub credentials: Vec<IssuedCredentials>,
     /// Empty without a leader, and until all peers are upgraded.
-    pub symptoms: Symptoms,
+    pub symptoms: HealthReports,
 }
 
 impl Overview {
@@ -54,10 +54,9 @@ impl Overview {
 
     pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
         cluster.reach().await?;
-        let patient = cluster.with_deadline(ELECTION);
+        let disk = cluster.with_deadline(ELECTION);
         // Both wait for daemons that do not answer, so they do it at the same time.
-        let (group, mut read) = match select(pin!(Group::read(cluster)), pin!(read(&patient))).await
-        {
+        let (group, mut read) = match select(pin!(Group::read(cluster)), pin!(read(&disk))).await {
             Either::Right((read, group)) => (group.await?, read.ok()),
             Either::Left((group, read)) => {
                 let group = group?;
@@ -87,14 +86,14 @@ impl Overview {
 
 /// What a [`Store`] is made of.
 type Parts =
-    (Metadata, Statuses, BackupStatus, Vec<Row<Receiver>>, Vec<IssuedCredentials>, Symptoms);
+    (Metadata, Statuses, BackupStatus, Vec<Row<Receiver>>, Vec<IssuedCredentials>, HealthReports);
 
 async fn read(cluster: &Cluster) -> Result<Parts, Failure> {
     let metadata = Metadata::read(cluster).await?;
     let symptoms = async {
         match metadata.level >= FeatureLevel::SYMPTOMS && !cluster.is_stale {
             true => cluster.symptoms().await,
-            false => Ok(Symptoms::default()),
+            false => Ok(HealthReports::default()),
         }
     };
     let (statuses, backups, receivers, credentials, symptoms) = tokio::join!(

@@ -5,7 +5,7 @@ use serde::Serialize;
 use torus_blockstore::{Geometry, PeerId};
 use torus_distributor::{PeerError, REBALANCE_WORKER, Refusal, Status, reserve_blocks};
 use torus_health::miscounting;
-use torus_metadata::{Peer, Presence, Site, Symptoms, Volume, Window};
+use torus_metadata::{HealthReports, Peer, Presence, Site, Volume, Window};
 
 use super::classes::{Class, classes};
 use super::group::{Group, Member};
@@ -228,7 +228,12 @@ fn state(
 }
 
 /// Adds up the counts of the peers that see the others well.
-fn safety(metadata: &Metadata, rows: &[Row], statuses: &Statuses, symptoms: &Symptoms) -> Safety {
+fn safety(
+    metadata: &Metadata,
+    rows: &[Row],
+    statuses: &Statuses,
+    symptoms: &HealthReports,
+) -> Safety {
     // With a second fault, what a sick peer finds may be true.
     let are_all_up = rows.iter().all(|row| !row.member || row.state.is_running());
     let lacks_copies = |it: &Status| it.redundancy.incomplete > 0 && it.redundancy.unreadable == 0;
@@ -265,14 +270,14 @@ impl From<&Status> for Work {
 
 impl Peers {
     pub fn new(metadata: &Metadata, group: &Group, statuses: &Statuses) -> Self {
-        Self::with_symptoms(metadata, group, statuses, &Symptoms::default())
+        Self::with_symptoms(metadata, group, statuses, &HealthReports::default())
     }
 
     pub(super) fn with_symptoms(
         metadata: &Metadata,
         group: &Group,
         statuses: &Statuses,
-        symptoms: &Symptoms,
+        symptoms: &HealthReports,
     ) -> Self {
         let daemons = metadata.daemons().into_iter();
         let peers: Vec<_> =

@@ -2,7 +2,7 @@
 //! is safe is for `torus_health` to say, except in a cluster that is too old for a census.
 
 use torus_distributor::Redundancy;
-use torus_health::{Cause, Verdict};
+use torus_health::{Cause, VolumeHealth};
 use torus_metadata::{Ring, VolumeState};
 
 use crate::clock::span;
@@ -75,15 +75,15 @@ impl Safety {
     /// One line of a status that agrees with the verdicts on the volumes. The counts add the details.
     pub(super) fn line_for<'a>(
         &self,
-        verdicts: impl Iterator<Item = &'a Verdict> + Clone,
+        verdicts: impl Iterator<Item = &'a VolumeHealth> + Clone,
     ) -> String {
-        let lacks_copies = |verdict: &&Verdict| {
+        let lacks_copies = |verdict: &&VolumeHealth| {
             verdict
                 .causes
                 .iter()
                 .any(|cause| matches!(cause, Cause::Gap(_) | Cause::Exposed | Cause::Loss))
         };
-        let is_counted = |verdict: &Verdict| {
+        let is_counted = |verdict: &VolumeHealth| {
             verdict.causes.iter().all(|cause| cause.state() != VolumeState::Unknown)
         };
         let summary = match verdicts.clone().filter(lacks_copies).count() {

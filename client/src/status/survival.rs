@@ -7,7 +7,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::Serialize;
 use torus_blockstore::{Layout, PeerId};
-use torus_health::Verdict;
+use torus_health::VolumeHealth;
 use torus_metadata::{Candidates, Coding, Margin, Volume, spare_domains};
 
 use super::group::Group;
@@ -125,7 +125,7 @@ fn survives(
     survivals: &Survivals<'_>,
     peers: &Peers,
     volume: &Volume,
-    verdict: &Verdict,
+    verdict: &VolumeHealth,
 ) -> Survival {
     let now = match verdict.margin {
         Some(Margin { hosts, disks }) => Survival { hosts, disks },

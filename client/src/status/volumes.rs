@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::{PeerId, VolumeId};
-pub use torus_health::{Cause, Verdict};
-use torus_health::{Situation, judge};
+pub use torus_health::{Cause, VolumeHealth};
+use torus_health::{ClusterState, judge};
 use torus_metadata::{FeatureLevel, Gap, Volume, VolumeState, majority};
 
 use super::overview::Store;
@@ -15,8 +15,8 @@ use crate::text::{count, some_names};
 
 impl Metadata {
     /// It asks no peer, so it knows of a failure when the session has expired, and never of a daemon that only votes.
-    pub fn situation(&self) -> Situation {
-        let mut situation = Situation::new(self.ring.clone(), self.peers.clone());
+    pub fn situation(&self) -> ClusterState {
+        let mut situation = ClusterState::new(self.ring.clone(), self.peers.clone());
         situation.former_rings.clone_from(&self.former_rings);
         situation.failing_fills.clone_from(&self.failing_fills);
         situation.is_stale = self.is_stale;
@@ -24,7 +24,7 @@ impl Metadata {
         situation
     }
 
-    fn spare_votes(&self, situation: &Situation) -> usize {
+    fn spare_votes(&self, situation: &ClusterState) -> usize {
         let voters = self.group.members.iter().filter(|member| member.votes);
         let peers = voters
             .clone()
@@ -34,11 +34,11 @@ impl Metadata {
             .unwrap_or(0)
     }
 
-    pub fn judge<'a>(&self, volumes: impl IntoIterator<Item = &'a Volume>) -> Vec<Verdict> {
+    pub fn judge<'a>(&self, volumes: impl IntoIterator<Item = &'a Volume>) -> Vec<VolumeHealth> {
         judge(&self.situation(), volumes)
     }
 
-    pub fn verdict(&self, volume: &Volume) -> Verdict {
+    pub fn verdict(&self, volume: &Volume) -> VolumeHealth {
         self.judge([volume]).remove(0)
     }
 
@@ -55,7 +55,7 @@ impl Metadata {
 
 impl Store {
     /// With what the peers have just answered.
-    pub fn situation(&self) -> Situation {
+    pub fn situation(&self) -> ClusterState {
         let rows = |holds: fn(&&Row) -> bool| {
             self.peers.peers.iter().filter(holds).filter_map(|it| it.daemon.peer()).collect()
         };
@@ -71,7 +71,7 @@ impl Store {
     }
 
     /// Those of all volumes outside of the trash.
-    pub fn verdicts(&self) -> Vec<(&Volume, Verdict)> {
+    pub fn verdicts(&self) -> Vec<(&Volume, VolumeHealth)> {
         let volumes = &self.metadata.volumes;
         let mut all: Vec<_> = volumes.iter().zip(judge(&self.situation(), volumes)).collect();
         if self.metadata.level < FeatureLevel::STATES {
@@ -92,7 +92,7 @@ impl Store {
     }
 
     /// The verdict on a volume that would be created now.
-    pub(crate) fn verdict_on_new(&self) -> Verdict {
+    pub(crate) fn verdict_on_new(&self) -> VolumeHealth {
         judge(&self.situation(), [&Metadata::new_volume()]).remove(0)
     }
 
@@ -110,7 +110,7 @@ impl Store {
 }
 
 /// `38 volumes are healthy, 2 are unavailable: db, mail`. Empty without volumes.
-pub fn summary(verdicts: &[(&Volume, Verdict)]) -> String {
+pub fn summary(verdicts: &[(&Volume, VolumeHealth)]) -> String {
     let mut text = String::new();
     for state in VolumeState::ALL {
         let names = verdicts.iter().filter(|(_, it)| it.state() == state).map(|(it, _)| &*it.name);
@@ -128,3 +128,7 @@ pub fn summary(verdicts: &[(&Volume, Verdict)]) -> String {
     }
     text
 }
+
+// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::VolumeHealth as Verdict;

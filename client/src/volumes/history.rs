@@ -24,7 +24,7 @@ use crate::{Code, Failure};
 
 const POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(250));
 /// A replay that takes longer may be waiting for peers.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WARNING_DELAY: Duration = Duration::from_secs(60);
 
 /// A clone or a rewind that was ordered. Other versions of the daemon may read its JSON.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ impl Ordered {
                 done => return Ok(done),
             };
             observer.step_of_peers(format!("replaying the history into {name}"));
-            if began.take_if(|it| it.elapsed() >= PATIENCE).is_some() {
+            if began.take_if(|it| it.elapsed() >= WARNING_DELAY).is_some() {
                 observer.warn("This takes long. 'torusctl status' says if it waits for a peer.");
             }
             if stop.run_until_cancelled(sleep(poll.pause())).await.is_none() {

@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use torus_backup::{Order, Series};
+use torus_backup::{BackupRequest, Series};
 use torus_health::Cause;
 use torus_metadata::{Command, FeatureLevel, Loss, LostRange, Volume};
 
@@ -117,8 +117,9 @@ pub async fn repair(
     }
     if !count.lost.is_empty() {
         observer.step_of_peers("fetching from backups".to_owned());
-        let answer =
-            cluster.order(Order::Repair { volume: volume.id, lost: count.lost.to_bytes() }).await?;
+        let answer = cluster
+            .order(BackupRequest::Repair { volume: volume.id, lost: count.lost.to_bytes() })
+            .await?;
         answer.warnings.iter().for_each(|warning| observer.warn(warning));
         fetched = answer.bytes;
         examine().await?;

@@ -9,7 +9,7 @@ use torus_blockstore::{Layout, VolumeId};
 use torus_client::metadata::Metadata;
 use torus_client::peers::probe::{Statuses, statuses};
 use torus_client::peers::space::free;
-use torus_client::status::volumes::Verdict;
+use torus_client::status::volumes::VolumeHealth;
 use torus_metadata::{Queries, Snapshot, Volume, VolumeSetting};
 
 use super::Controller;
@@ -152,7 +152,7 @@ impl Controller {
 fn entry(
     handles: &Handles,
     volume: &Volume,
-    verdict: &Verdict,
+    verdict: &VolumeHealth,
     metadata: &Metadata,
 ) -> wire::VolumeEntry {
     let condition = Some(condition(volume, verdict, metadata));

@@ -18,7 +18,7 @@ use crate::names;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How long a pod may stay after kubelet has killed it, before its writes are given up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn text<'a>(object: &'a Value, path: &str) -> &'a str {
     object.pointer(path).and_then(Value::as_str).unwrap_or("")
@@ -42,7 +42,7 @@ fn uses(pod: &Value, claim: &str) -> bool {
 /// The timestamp of a deletion is the end of the pod's grace period.
 fn is_stuck(pod: &Value, now_ms: u64) -> bool {
     let end = humantime::parse_rfc3339(text(pod, "/metadata/deletionTimestamp"));
-    end.is_ok_and(|end| end + PATIENCE < UNIX_EPOCH + Duration::from_millis(now_ms))
+    end.is_ok_and(|end| end + KILL_TIMEOUT < UNIX_EPOCH + Duration::from_millis(now_ms))
 }
 
 fn is_replaced(pod: &Value) -> bool {

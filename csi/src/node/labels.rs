@@ -21,7 +21,7 @@ use crate::{Sharing, names};
 /// How long a new driver may take to start. A node that fails meanwhile keeps its volumes for the rest of it.
 const KEPT_SECONDS: u64 = 120;
 /// A cluster that does not answer must not hold up the driver.
-const PATIENCE: Duration = Duration::from_secs(3);
+const LABEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An empty value removes a label.
 pub(super) async fn set(
@@ -146,7 +146,7 @@ impl Node {
 
 /// Labels only help. Without them, the lock of the volume still keeps it safe.
 pub(super) async fn attempt(change: impl Future<Output = Result<(), Status>>) {
-    if let Err(status) = timeout(PATIENCE, change)
+    if let Err(status) = timeout(LABEL_TIMEOUT, change)
         .await
         .unwrap_or_else(|_| Err(Status::unavailable("the cluster does not answer")))
     {

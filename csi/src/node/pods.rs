@@ -159,7 +159,7 @@ impl Node {
     }
 
     async fn condition(&self, folder: &Folder) -> wire::Condition {
-        const PATIENCE: Duration = Duration::from_secs(3);
+        const CONDITION_TIMEOUT: Duration = Duration::from_secs(3);
         let read = async {
             let volume = self.volume(folder, &self.meta_as_is(folder)?).await?;
             let metadata = Metadata::without_volumes(&self.cluster).await?;
@@ -167,12 +167,12 @@ impl Node {
             Ok::<_, Status>(condition(&volume, &metadata.verdict(&volume), &metadata))
         };
         let late = |_| Err(Status::unavailable("the metadata does not answer"));
-        tokio::time::timeout(PATIENCE, read).await.unwrap_or_else(late).unwrap_or_else(|error| {
-            wire::Condition {
+        tokio::time::timeout(CONDITION_TIMEOUT, read).await.unwrap_or_else(late).unwrap_or_else(
+            |error| wire::Condition {
                 is_abnormal: error.code() == tonic::Code::Unavailable,
                 message: format!("unknown ({})", error.message()),
-            }
-        })
+            },
+        )
     }
 }
 

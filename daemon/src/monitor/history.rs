@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 use torus_backup::{Error, Row, Tables, insert};
-use torus_client::status::onsets::Onsets;
+use torus_client::status::first_seen::FirstSeen;
 use torus_client::status::problems::Problem;
 use torus_client::status::trends::{Room, Step, Totals, Trends};
 use torus_metadata::{Activity, RecordEdit};
@@ -13,7 +13,7 @@ use torus_metadata::{Activity, RecordEdit};
 #[derive(Default)]
 pub(super) struct History {
     steps: BTreeMap<String, Row<Step>>,
-    onsets: Option<Row<Onsets>>,
+    onsets: Option<Row<FirstSeen>>,
 }
 
 /// What the leader has seen at one moment.
@@ -32,7 +32,7 @@ pub(super) struct Historian(Option<(Instant, Totals)>);
 impl History {
     pub(super) async fn read(tables: &Tables) -> Result<Self, Error> {
         let steps = tables.all::<Step>().await?.into_iter().map(|it| (it.key.clone(), it));
-        Ok(Self { steps: steps.collect(), onsets: tables.get(Onsets::KEY).await? })
+        Ok(Self { steps: steps.collect(), onsets: tables.get(FirstSeen::KEY).await? })
     }
 
     pub(super) fn trends(&self) -> Trends {
@@ -47,7 +47,7 @@ impl History {
         let before = self.onsets.as_ref().map(|it| it.value.clone()).unwrap_or_default();
         let (now, former) =
             (before.with(look.problems, look.at_ms), self.onsets.as_ref().map(|it| it.revision));
-        (now != before).then(|| RecordEdit { former, ..insert(Onsets::KEY, &now) })
+        (now != before).then(|| RecordEdit { former, ..insert(FirstSeen::KEY, &now) })
     }
 }
 

@@ -13,10 +13,10 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use torus_backup::{Row, Tables};
-use torus_base::{Panic, Run, Setback, Worker, catch_panic};
+use torus_base::{Panic, Run, Worker, WorkerError, catch_panic};
 use torus_client::clock::now_ms;
 use torus_client::cluster::STATUS_TIMEOUT;
-use torus_client::notify::ledger::{Ledger, News, Sightings};
+use torus_client::notify::delivery::{DeliveryState, News, PendingAlerts};
 use torus_client::notify::{Channel, Message, Receiver, Sent};
 use torus_client::status::problems::{Problem, ProblemCode, Severity};
 use torus_client::status::state::State;
@@ -49,11 +49,11 @@ struct Notifier {
 /// What this daemon has in memory about a receiver.
 #[derive(Default)]
 struct Outbox {
-    sightings: Sightings,
+    pending: PendingAlerts,
     /// The time of the last failure, and the pause after it.
     failed: Option<(Instant, Duration)>,
-    /// The ledger before and after the messages that the metadata does not know of.
-    unsaved: Option<(Ledger, Ledger)>,
+    /// The delivery state before and after the messages that the metadata does not know of.
+    unsaved: Option<(DeliveryState, DeliveryState)>,
     /// How the last attempt has ended, until the metadata knows.
     outcome: Option<Result<u64, String>>,
     /// What was delivered, until the metadata knows.
@@ -109,7 +109,7 @@ impl Worker for Receivers {
         sleep(TICK).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         let idle = self.idle().await;
         let mut look = Look::Skipped;
         if !idle.is_empty() && (run.is_requested() || self.next_look <= Instant::now()) {
@@ -132,7 +132,7 @@ impl Worker for Receivers {
         let failing = self.stored.1.values().find(|it| it.value.failure.is_some());
         match (&self.panic, failing) {
             (Some((at, panic)), _) if at.elapsed() < RETRY => Err(panic.clone().into()),
-            (_, Some(Row { key, .. })) => Err(Setback::Postponed(format!(
+            (_, Some(Row { key, .. })) => Err(WorkerError::Postponed(format!(
                 "messages do not reach {key}; see 'torusctl notify list'"
             ))),
             _ => Ok(()),
@@ -180,9 +180,7 @@ impl Notifier {
                     self.tell(&row, &channel, &mut outbox, &sample).await;
                 }
             }
-            Look::OffDuty => {
-                outbox.sightings.note(&[], false, self.uptime_ms(), row.value.after_ms)
-            }
+            Look::OffDuty => outbox.pending.note(&[], false, self.uptime_ms(), row.value.after_ms),
             Look::At(_) | Look::Skipped => {}
         }
         self.save(&row.key, &mut outbox).await;
@@ -234,26 +232,26 @@ impl Notifier {
         // A receiver would hear of its own failure only when that is over.
         let is_own = |it: &Problem| it.code == ProblemCode::NotifyFailing && it.subject == row.key;
         let problems: Vec<_> = sample.problems.iter().filter(|it| !is_own(it)).cloned().collect();
-        outbox.sightings.severity = channel.severity();
+        outbox.pending.severity = channel.severity();
         if let Some(store) = sample.store() {
             // Without a majority, maintenance stays in the metadata after its end.
             let hosts = store.metadata.maintenance.iter().filter(|(_, end)| **end > sample.at_ms);
-            outbox.sightings.silenced = hosts.map(|(host, _)| host.clone()).collect();
+            outbox.pending.silenced = hosts.map(|(host, _)| host.clone()).collect();
         }
-        outbox.sightings.note(&problems, is_complete, self.uptime_ms(), row.value.after_ms);
+        outbox.pending.note(&problems, is_complete, self.uptime_ms(), row.value.after_ms);
         if outbox.failed.is_some_and(|(at, pause)| at.elapsed() < pause) {
             return;
         }
         let stored = &row.value.ledger;
         let (before, mut told) =
             outbox.unsaved.clone().unwrap_or_else(|| (stored.clone(), stored.clone()));
-        told.note_easing(&outbox.sightings);
+        told.note_easing(&outbox.pending);
         if told != before {
             outbox.unsaved = Some((before.clone(), told.clone()));
         }
-        let mut next = told.next(&outbox.sightings, now_ms());
+        let mut next = told.next(&outbox.pending, now_ms());
         if next.is_none() && channel.needs_reminders() && is_due(outbox.last_message) {
-            next = told.reminder(&outbox.sightings).zip(Some(told));
+            next = told.reminder(&outbox.pending).zip(Some(told));
         }
         let Some((news, after)) = next else { return };
         outbox.last_message = Some(Instant::now());

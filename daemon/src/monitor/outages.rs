@@ -14,10 +14,10 @@ use futures::future::join_all;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use torus_backup::Tables;
-use torus_base::{Run, Setback, Worker};
+use torus_base::{Run, Worker, WorkerError};
 use torus_client::clock::{now_ms, span, utc};
 use torus_client::notify::Receiver;
-use torus_client::notify::ledger::Entry;
+use torus_client::notify::delivery::Entry;
 use torus_client::status::group::{MemberProbe, probe};
 use torus_client::status::problems::Severity;
 use torus_metadata::{
@@ -75,13 +75,13 @@ impl Worker for Outages {
         sleep(if self.checked.is_some() { INTERVAL } else { TICK }).await;
     }
 
-    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
         if !self.member.is_in_contact() {
-            return Err(Setback::postponed("this peer reaches no majority"));
+            return Err(WorkerError::postponed("this peer reaches no majority"));
         }
         // After a downgrade, nothing would update the file.
         if self.member.level() < FeatureLevel::ALERTING {
-            return Err(Setback::until_upgraded());
+            return Err(WorkerError::until_upgraded());
         }
         if self.checked.is_none() {
             self.unreported = self.find().await?;
@@ -101,7 +101,7 @@ impl Worker for Outages {
 }
 
 impl Outages {
-    async fn find(&self) -> Result<Option<Outage>, Setback> {
+    async fn find(&self) -> Result<Option<Outage>, WorkerError> {
         let modified = match fs::metadata(&self.file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             found => found?.modified()?,
@@ -123,7 +123,7 @@ impl Outages {
         Ok((!answers.contains(&true)).then_some(Outage { from_ms, until_ms }))
     }
 
-    async fn report(&self, outage: Outage) -> Result<(), Setback> {
+    async fn report(&self, outage: Outage) -> Result<(), WorkerError> {
         let events = self.client.incidents(0).await?;
         // The first leader may have reported it.
         let uptime_ms = self.started.elapsed().as_millis().try_into()?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use torus_backup::Tables;
-use torus_base::{Run, Setback, Worker, poll_while};
+use torus_base::{Run, Worker, WorkerError, poll_while};
 use torus_client::clock::{now_ms, utc};
 use torus_client::status::trends::Room;
 use torus_client::text::count;
@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const VOLUMES_PER_INTERVAL: usize = 2000;
 
 /// Whether this daemon leads, and the peers.
-type Situation = (bool, Option<PeerMap>);
+type LeaderAndPeers = (bool, Option<PeerMap>);
 
 struct Recorder<'a> {
     monitor: &'a Monitor,
@@ -34,7 +34,7 @@ struct Recorder<'a> {
     /// `None` with `--dev`.
     client: Option<&'a Client>,
     /// What the last run has seen.
-    seen: Option<Situation>,
+    seen: Option<LeaderAndPeers>,
     /// The last event of each subject, up to the one with the number `read`.
     known: BTreeMap<String, Incident>,
     read: u64,
@@ -91,21 +91,21 @@ impl Worker for Recorder<'_> {
         }
         poll_while(TICK, || {
             began.elapsed() < INTERVAL * intervals
-                && self.seen == Some(self.situation())
+                && self.seen == Some(self.leader_and_peers())
                 && self.monitor.cut_off_ms.lock().is_none()
         })
         .await;
     }
 
-    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
         let (monitor, member) = (self.monitor, self.monitor.member.as_ref());
         if is_cut_off(monitor) {
-            return Err(Setback::postponed("this peer reaches no majority"));
+            return Err(WorkerError::postponed("this peer reaches no majority"));
         }
         if member.is_some_and(|it| it.level() < FeatureLevel::MONITORING) {
-            return Err(Setback::until_upgraded());
+            return Err(WorkerError::until_upgraded());
         }
-        let (is_leader, _) = *self.seen.insert(self.situation());
+        let (is_leader, _) = *self.seen.insert(self.leader_and_peers());
         self.record_outage().await?;
         self.record_damage().await?;
         match member.zip(self.client).filter(|_| !is_leader) {
@@ -119,7 +119,7 @@ impl Worker for Recorder<'_> {
                 let sample = Sample::take(&monitor.address, None).await;
                 self.record_findings(&sample).await?;
                 // What keeps it from being recorded, such as a full disk, is a problem of its own.
-                self.record_history(&sample).await.map_err(|it| Setback::Postponed(it.line()))
+                self.record_history(&sample).await.map_err(|it| WorkerError::Postponed(it.line()))
             }
         }
     }
@@ -139,7 +139,7 @@ async fn votes(monitor: &Monitor, client: &Client) -> Result<bool, Error> {
 }
 
 impl Recorder<'_> {
-    fn situation(&self) -> Situation {
+    fn leader_and_peers(&self) -> LeaderAndPeers {
         let is_leader = self.monitor.member.as_ref().is_none_or(Observer::is_leader);
         (is_leader, self.monitor.storage.view.read().peers.clone())
     }
@@ -198,7 +198,8 @@ impl Recorder<'_> {
     }
 
     async fn record_damage(&mut self) -> Result<(), Error> {
-        let Some(counters) = self.monitor.storage.server().map(|it| *it.keeper().counters()) else {
+        let Some(counters) = self.monitor.storage.server().map(|it| *it.service().counters())
+        else {
             return Ok(());
         };
         let address = &self.monitor.address;

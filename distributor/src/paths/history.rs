@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use torus_blockstore::PeerId;
 use torus_dial::TcpCounts;
-use torus_metadata_core::{Passage, Path};
+use torus_metadata_core::{LinkState, Path};
 
 /// A path is lossy if [`LOSSY_PROBES`] of this many recent probes have lost packets. That takes a loss of about 2 %.
 const PROBES: usize = 15;
@@ -37,7 +37,7 @@ pub(super) struct History {
     /// The counts of the last answered probes, newest first.
     answers: VecDeque<TcpCounts>,
     breaks: VecDeque<Instant>,
-    since: Option<(Passage, Instant)>,
+    since: Option<(LinkState, Instant)>,
 }
 
 impl History {
@@ -48,27 +48,30 @@ impl History {
             Finding::Answered(counts) => {
                 self.answers.push_front(counts);
                 self.answers.truncate(PROBES);
-                let was_lossy = matches!(before, Some((Passage::Lossy, _)));
-                (if self.is_lossy(was_lossy) { Passage::Lossy } else { Passage::Clear }, counts.mtu)
+                let was_lossy = matches!(before, Some((LinkState::Lossy, _)));
+                (
+                    if self.is_lossy(was_lossy) { LinkState::Lossy } else { LinkState::Clear },
+                    counts.mtu,
+                )
             }
             Finding::Broke => {
                 self.breaks.push_front(now);
                 self.breaks.truncate(FLAPS);
-                (Passage::Down, 0)
+                (LinkState::Down, 0)
             }
-            Finding::Unreachable => (Passage::Down, 0),
-            Finding::OnlyUpTo(bytes) => (Passage::Narrow, bytes),
+            Finding::Unreachable => (LinkState::Down, 0),
+            Finding::OnlyUpTo(bytes) => (LinkState::Narrow, bytes),
             Finding::Unknown => {
-                self.since.take_if(|(passage, _)| *passage == Passage::Down);
+                self.since.take_if(|(passage, _)| *passage == LinkState::Down);
                 return None;
             }
         };
         let is_within = |nth, time| self.breaks.get(nth).is_some_and(|then| now < *then + time);
-        if matches!(passage, Passage::Clear | Passage::Down)
+        if matches!(passage, LinkState::Clear | LinkState::Down)
             && is_within(0, STEADY)
             && is_within(FLAPS - 1, FLAPS_WITHIN)
         {
-            passage = Passage::Flapping;
+            passage = LinkState::Flapping;
         }
         let (_, since) =
             *self.since.insert(before.filter(|it| it.0 == passage).unwrap_or((passage, now)));
@@ -98,7 +101,7 @@ mod tests {
     use crate::testing::peer;
 
     /// One probe every 2 s: `.` is clean, `l` loses a packet, `q` loses one in a queue, `b` breaks, `u` is unreachable.
-    fn after(script: &str) -> (Passage, u64) {
+    fn after(script: &str) -> (LinkState, u64) {
         let (mut history, mut now, mut last) = (History::default(), Instant::now(), None);
         let answer = |lost, millis| {
             let round_trip = Duration::from_millis(millis);
@@ -120,17 +123,17 @@ mod tests {
 
     #[test]
     fn only_steady_loss_on_a_link_with_room_counts() {
-        assert_eq!(after("l.l.ll.l.."), (Passage::Lossy, 4));
-        assert_eq!(after("lll.......").0, Passage::Clear);
-        assert_eq!(after("qqqqqqqqqq").0, Passage::Clear);
-        assert_eq!(after("lllll..............").0, Passage::Clear);
+        assert_eq!(after("l.l.ll.l.."), (LinkState::Lossy, 4));
+        assert_eq!(after("lll.......").0, LinkState::Clear);
+        assert_eq!(after("qqqqqqqqqq").0, LinkState::Clear);
+        assert_eq!(after("lllll..............").0, LinkState::Clear);
     }
 
     #[test]
     fn a_path_flaps_from_its_third_break_until_it_is_steady() {
-        assert_eq!(after(".buuuu"), (Passage::Down, 8));
-        assert_eq!(after(".u.u.u.").0, Passage::Clear, "restarts break nothing");
-        assert_eq!(after(".b.b.bu."), (Passage::Flapping, 4));
-        assert_eq!(after(&format!(".b.b.b{}", ".".repeat(30))).0, Passage::Clear);
+        assert_eq!(after(".buuuu"), (LinkState::Down, 8));
+        assert_eq!(after(".u.u.u.").0, LinkState::Clear, "restarts break nothing");
+        assert_eq!(after(".b.b.bu."), (LinkState::Flapping, 4));
+        assert_eq!(after(&format!(".b.b.b{}", ".".repeat(30))).0, LinkState::Clear);
     }
 }

@@ -189,7 +189,7 @@ impl Peers for TcpPeers {
 
     fn usage(&self, peer: PeerId) -> Option<Usage> {
         match &self.local {
-            Some(server) if server.identity().peer == peer => Some(server.keeper().usage()),
+            Some(server) if server.identity().peer == peer => Some(server.service().usage()),
             _ => self.links.load().get(&peer)?.others.usage(),
         }
     }

@@ -18,7 +18,7 @@ use super::Shared;
 use super::read::send_requests;
 use crate::erasure::{CHUNK, decode};
 use crate::hedge::{Miss, first, gather};
-use crate::judge::is_much_longer;
+use crate::outliers::is_much_longer;
 use crate::parts::{Part, Parts, assemble, pieces_of, readable_codes};
 use crate::{PeerError, Refusal, Request, Response};
 
@@ -140,10 +140,10 @@ impl Shared {
             self.candidates(&block).into_iter().map(ask).collect();
         let mut has_failed = false;
         loop {
-            let patience = |parts: &Parts| {
+            let time_limit = |parts: &Parts| {
                 if parts.is_readable() && !has_failed { GRACE } else { Duration::MAX }
             };
-            while let Ok(Some((peer, answer))) = timeout(patience(parts), answers.next()).await {
+            while let Ok(Some((peer, answer))) = timeout(time_limit(parts), answers.next()).await {
                 match answer {
                     Ok(Response::Parts(found)) => {
                         found.into_iter().for_each(|part| parts.add(peer, part))

@@ -10,7 +10,7 @@ use torus_blockstore::{
 use torus_metadata_core::{Domains, RingVersion, SlowPeers, Volume, drop_while_enough};
 
 use super::{STARTUP_TIMEOUT, Shared};
-use crate::judge::{Doubt, Verdict};
+use crate::outliers::{Avoidance, Doubt};
 use crate::space::{peers_with_room, space};
 use crate::{Health, PeerError, Placer, Refusal, Request, Usage};
 
@@ -21,11 +21,11 @@ impl Shared {
         match error {
             PeerError::TooSlow => self.avoid_after_timeout(peer),
             PeerError::StoreDown | PeerError::Refused(Refusal::Disk) => {
-                self.avoid(peer, Verdict::Out, "it cannot use its disk")
+                self.avoid(peer, Avoidance::Out, "it cannot use its disk")
             }
-            PeerError::Refused(Refusal::Full) => self.judge.lock().doubt(peer, Doubt::Full, now),
+            PeerError::Refused(Refusal::Full) => self.outliers.lock().doubt(peer, Doubt::Full, now),
             PeerError::Refused(Refusal::Unchecked) => {
-                self.judge.lock().doubt(peer, Doubt::Unchecked, now)
+                self.outliers.lock().doubt(peer, Doubt::Unchecked, now)
             }
             _ => {}
         }
@@ -54,13 +54,13 @@ impl Shared {
         let of_volume = |it: &Volume| (layout(it, block, &ring), it.has_own_layout());
         let (layout, is_own) = self.rings.volume(volume, of_volume)?;
         let (domains, needed, now) = (ring.domains(), layout.copies as usize, Instant::now());
-        let is_unchecked = |peer| self.judge.lock().is_doubted(peer, Doubt::Unchecked, now);
+        let is_unchecked = |peer| self.outliers.lock().is_doubted(peer, Doubt::Unchecked, now);
         let mut healthy = ring.ring().present_in(&layout);
         healthy.retain(|peer| self.peers.is_up(*peer) && !is_unchecked(*peer));
-        let avoided = self.judge.lock().avoided();
-        let out = avoided.iter().filter(|(_, verdict)| *verdict == Verdict::Out);
+        let avoided = self.outliers.lock().avoided();
+        let out = avoided.iter().filter(|(_, avoidance)| *avoidance == Avoidance::Out);
         drop_while_enough(&mut healthy, out.map(|it| it.0), |rest| domains.suffice(rest, needed));
-        let was_full = |peer| self.judge.lock().is_doubted(peer, Doubt::Full, now);
+        let was_full = |peer| self.outliers.lock().is_doubted(peer, Doubt::Full, now);
         let usage =
             |peer| if was_full(peer) { Some(Usage::NO_SPACE) } else { self.peers.usage(peer) };
         let healthy: Vec<_> = healthy.into_iter().map(|peer| (peer, usage(peer))).collect();

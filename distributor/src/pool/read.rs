@@ -19,7 +19,7 @@ use torus_metadata_core::Volume;
 
 use super::Shared;
 use crate::hedge::{HEDGE_DELAY, Miss, early_delay};
-use crate::judge::is_much_longer;
+use crate::outliers::is_much_longer;
 use crate::protocol::{LIST_MAX, total_length};
 use crate::{Health, PeerError, Refusal, Request, Response};
 
@@ -266,7 +266,7 @@ impl Shared {
     pub(super) fn ranking(&self) -> impl Fn(PeerId) -> u8 {
         let health = self.peers.health().borrow().clone();
         move |peer| match health.get(&peer) {
-            Some(Health::Up { .. }) if !self.judge.lock().is_avoided(peer) => 0,
+            Some(Health::Up { .. }) if !self.outliers.lock().is_avoided(peer) => 0,
             Some(Health::Up { .. }) => 1,
             Some(Health::Unknown) => 2,
             Some(Health::Down) | None => 3,

@@ -13,7 +13,7 @@ use torus_blockstore::{BlockRef, ByteRange, PeerId};
 use super::Shared;
 use super::coded::Stripe;
 use crate::hedge::HEDGE_DELAY;
-use crate::judge::Doubt;
+use crate::outliers::Doubt;
 use crate::{PeerError, Refusal, Request, Response};
 
 /// The most ranges per request. The disk gets all at once, and a hard disk reads this many within [`HEDGE_DELAY`].
@@ -47,7 +47,8 @@ pub(super) fn read_many(
     if sources.until < Some(now) {
         sources = Sources { until: Some(now + REMEMBERED_FOR), ..Sources::default() };
     }
-    let is_current = |peer: &PeerId| !shared.judge.lock().is_doubted(*peer, Doubt::Outdated, now);
+    let is_current =
+        |peer: &PeerId| !shared.outliers.lock().is_doubted(*peer, Doubt::Outdated, now);
     for (position, &(block, range)) in ranges.iter().enumerate() {
         let (stripe, peer) =
             sources.blocks.entry(block).or_insert_with(|| match shared.expected_stripe(block) {
@@ -77,7 +78,7 @@ pub(super) fn read_many(
     async move {
         for (peer, batch, answer) in answers.await {
             if matches!(answer, Ok(Err(PeerError::Refused(Refusal::Invalid)))) {
-                shared.judge.lock().doubt(peer, Doubt::Outdated, now);
+                shared.outliers.lock().doubt(peer, Doubt::Outdated, now);
                 shared.sources.lock().until = None;
             } else if let Ok(Ok(Response::Data(mut data))) = answer
                 && data.len() == batch.bytes as usize

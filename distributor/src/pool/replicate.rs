@@ -17,7 +17,7 @@ use super::Shared;
 use crate::write::{Event, ReplicatedWrite};
 use crate::{PeerError, Refusal, Request, Response};
 
-/// How often a pending change asks the judge whether to keep waiting.
+/// How often a pending change asks the detector whether to keep waiting.
 const TICK: Duration = Duration::from_millis(125);
 
 /// The reply of one peer.
@@ -98,7 +98,7 @@ impl Shared {
         change: Change,
         waited: Duration,
     ) -> Option<PeerId> {
-        let mut avoided = write.waiting().filter(|peer| self.judge.lock().is_avoided(*peer));
+        let mut avoided = write.waiting().filter(|peer| self.outliers.lock().is_avoided(*peer));
         let (volume, block) = match change {
             Change::Delete => return avoided.next().filter(|_| waited >= SILENCE),
             Change::Seal { needed, .. } if write.succeeded() < needed => return None,
@@ -122,7 +122,7 @@ impl Shared {
                     PeerError::NoReply
                         | PeerError::Refused(Refusal::ShuttingDown | Refusal::Unchecked)
                 );
-                if !is_logged && self.judge.lock().may_warn(peer, Instant::now()) {
+                if !is_logged && self.outliers.lock().may_warn(peer, Instant::now()) {
                     tracing::warn!(%peer, %error, "a peer failed a request");
                 } else {
                     tracing::debug!(%peer, %error, "a peer failed a request");

@@ -25,7 +25,7 @@
 //! | 18 | probe   | 1: sync the disk       | padding                                                  |
 //! | 19 | synced length |                  | block                                                    |
 //!
-//! Requests with epoch 0 are repairs by other daemons. See [`Keeper`](crate::Keeper) for their
+//! Requests with epoch 0 are repairs by other daemons. See [`StoreService`](crate::StoreService) for their
 //! rules.
 
 use bytes::Bytes;

@@ -77,7 +77,7 @@ impl Pass<'_> {
         for (name, copies) in self.take_complete(&mut coded).await {
             checked.findings.push(Finding { is_right: true, ..Finding::idle(name, copies, 0) });
         }
-        let block_size = self.context.keeper.store().geometry().block_size;
+        let block_size = self.context.service.store().geometry().block_size;
         for (part, plan) in self.plan_coded(coded, &mut checked).await {
             let piece_size =
                 part.goal.as_ref().and_then(|goal| Some(goal.code?.piece_size(block_size)));

@@ -1,7 +1,7 @@
 //! What rebalancing and repair need: the local store, and the copies on other peers.
 //!
 //! Requests to the local peer use the same interface as those to others, so that the checks of
-//! [`Keeper`] apply to them too.
+//! [`StoreService`] apply to them too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use torus_blockstore::{BlockRef, PeerId, Seal};
 use torus_metadata_core::{MetadataService, Ring, View};
 
 use super::plan::RemoteCopy;
-use crate::keeper::Keeper;
 use crate::rings::Rings;
+use crate::service::StoreService;
 use crate::{Part, Peers, Request, Response, StateQuery};
 
 /// Where disk I/O is done.
@@ -32,7 +32,7 @@ pub enum StoreWork {
 #[derive(Clone)]
 pub(super) struct Context {
     pub(super) this_peer: PeerId,
-    pub(super) keeper: Arc<Keeper>,
+    pub(super) service: Arc<StoreService>,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) metadata: Arc<dyn MetadataService>,
     pub(super) view: View,
@@ -50,13 +50,13 @@ impl Context {
     /// Runs `work`, which may block on disk I/O. Returns `None` if it panicked.
     pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Keeper) -> T + Send + 'static,
+        work: impl FnOnce(&StoreService) -> T + Send + 'static,
     ) -> Option<T> {
         match self.work {
-            StoreWork::InPlace => Some(work(&self.keeper)),
+            StoreWork::InPlace => Some(work(&self.service)),
             StoreWork::OnThreads => {
-                let keeper = Arc::clone(&self.keeper);
-                tokio::task::spawn_blocking(move || work(&keeper)).await.ok()
+                let service = Arc::clone(&self.service);
+                tokio::task::spawn_blocking(move || work(&service)).await.ok()
             }
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
-use torus_base::{Backoff, Pace, Pacer, Run, Setback, Worker, Workers};
+use torus_base::{Backoff, Pace, Pacer, Run, Worker, WorkerError, Workers};
 use torus_blockstore::{BlockRef, PeerId, VolumeId};
 use torus_metadata_core::{Known, Mark, MetadataService, Presence, Revision, RingVersion, View};
 
@@ -22,8 +22,8 @@ use super::repair::repair;
 use super::scrub::Scrubber;
 use super::tally::{Outcome, Survey};
 use super::windows::other_placements;
-use crate::keeper::Keeper;
 use crate::rings::Rings;
+use crate::service::StoreService;
 use crate::{HealthMap, PeerServer, Peers};
 
 /// The longest time between two passes of a small store.
@@ -82,22 +82,22 @@ impl Rebalancer {
         metadata: Arc<dyn MetadataService>,
         view: View,
     ) -> Self {
-        let (this_peer, keeper) = (server.identity().peer, Arc::clone(server.keeper()));
-        let context = context(this_peer, keeper, peers, metadata, view, StoreWork::OnThreads);
+        let (this_peer, service) = (server.identity().peer, Arc::clone(server.service()));
+        let context = context(this_peer, service, peers, metadata, view, StoreWork::OnThreads);
         Self::spawn(workers, context, rand::random())
     }
 
     /// Like [`start`](Self::start), without a [`PeerServer`]. `seed` determines where the scrub begins.
     pub fn start_over(
         this_peer: PeerId,
-        keeper: Arc<Keeper>,
+        service: Arc<StoreService>,
         peers: Arc<dyn Peers>,
         metadata: Arc<dyn MetadataService>,
         view: View,
         work: StoreWork,
         seed: u64,
     ) -> Self {
-        let context = context(this_peer, keeper, peers, metadata, view, work);
+        let context = context(this_peer, service, peers, metadata, view, work);
         Self::spawn(&Workers::default(), context, seed)
     }
 
@@ -120,7 +120,7 @@ impl Rebalancer {
 
 fn context(
     this_peer: PeerId,
-    keeper: Arc<Keeper>,
+    service: Arc<StoreService>,
     peers: Arc<dyn Peers>,
     metadata: Arc<dyn MetadataService>,
     view: View,
@@ -130,7 +130,7 @@ fn context(
     let [pacer, cooling_pacer] = [PACE, COOLING_PACE].map(|pace| Arc::new(Pacer::new(pace)));
     Context {
         this_peer,
-        keeper,
+        service,
         peers,
         metadata,
         view,
@@ -143,28 +143,29 @@ fn context(
     }
 }
 
-/// Passes new ring versions to the keeper immediately, even during a pass for an older one.
+/// Passes new ring versions to the store service immediately, even during a pass for an older one.
 async fn follow_ring(context: Context) {
     let version = |known: &Known| known.ring.as_ref().map(|ring| ring.version);
     let mut last = None;
     loop {
         let new =
             context.view.wait_for(|known| version(known).filter(|it| Some(*it) != last)).await;
-        context.keeper.set_ring(new);
+        context.service.set_ring(new);
         last = Some(new);
     }
 }
 
 async fn repair_suspects(context: Context) {
-    let mut saved = context.keeper.damaged_names();
+    let mut saved = context.service.damaged_names();
     loop {
-        for block in context.keeper.suspects().await {
+        for block in context.service.suspects().await {
             repair(&context, block).await;
         }
-        let damaged = context.keeper.damaged_names();
+        let damaged = context.service.damaged_names();
         if damaged != saved {
-            let save =
-                move |keeper: &Keeper| keeper.store().save_damage(&damaged).map(|()| damaged);
+            let save = move |service: &StoreService| {
+                service.store().save_damage(&damaged).map(|()| damaged)
+            };
             match context.run_blocking(save).await {
                 Some(Ok(damaged)) => saved = damaged,
                 Some(Err(error)) => tracing::warn!(%error, "cannot save which blocks are damaged"),
@@ -204,7 +205,7 @@ impl Worker for Passes {
     async fn wait(&mut self) {
         let Self { context, trigger, changes, backoff, survey, surveyed, last } = self;
         let Some(outcome) = last.take() else { return };
-        let (keeper, blocks) = (&context.keeper, surveyed.1);
+        let (service, blocks) = (&context.service, surveyed.1);
         let is_done = !outcome.is_unfinished() && !outcome.found_gaps;
         if outcome.made_progress || is_done {
             backoff.reset();
@@ -220,7 +221,7 @@ impl Worker for Passes {
             let end = Instant::now() + PERIOD;
             while Instant::now() < end {
                 sleep(recount).await;
-                if outcome.found_gaps || keeper.inventory() != blocks {
+                if outcome.found_gaps || service.inventory() != blocks {
                     return;
                 }
             }
@@ -238,7 +239,7 @@ impl Worker for Passes {
             }
         };
         let outdated = async {
-            changes.confirm_count(keeper, &outcome).await;
+            changes.confirm_count(service, &outcome).await;
             sleep(DEBOUNCE).await;
         };
         tokio::select! {
@@ -248,17 +249,17 @@ impl Worker for Passes {
         }
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         if run.is_requested() {
             // Nothing confirms the last count while the view catches up, so withdraw it.
             self.hold();
             self.context.view.catch_up().await?;
         }
         let is_same = self.changes.record();
-        let keeper = &self.context.keeper;
-        keeper.retry_repairs();
-        keeper.record_usage();
-        let (began, blocks) = (Instant::now(), keeper.inventory());
+        let service = &self.context.service;
+        service.retry_repairs();
+        service.record_usage();
+        let (began, blocks) = (Instant::now(), service.inventory());
         let is_outdated = !is_same || self.surveyed.0 + PERIOD < began || self.surveyed.1 != blocks;
         if is_outdated || self.survey.is_none() {
             (self.survey, self.surveyed) = (None, (began, blocks));
@@ -268,19 +269,19 @@ impl Worker for Passes {
         self.last = Some(outcome);
         if outcome.is_interrupted {
             self.hold();
-            return Err(Setback::postponed("the pass was interrupted, and begins again"));
+            return Err(WorkerError::postponed("the pass was interrupted, and begins again"));
         }
         match outcome.to_retry {
             0 => Ok(()),
-            _ => Err(Setback::postponed(
+            _ => Err(WorkerError::postponed(
                 "copies wait for a peer or for space; see 'torusctl status'",
             )),
         }
     }
 
     fn hold(&mut self) {
-        let keeper = &self.context.keeper;
-        keeper.progress().unchecked_blocks = keeper.store().stored_blocks();
+        let service = &self.context.service;
+        service.progress().unchecked_blocks = service.store().stored_blocks();
         self.survey = None;
     }
 }
@@ -379,13 +380,13 @@ impl Changes {
     }
 
     /// Reports the last count as valid until it is outdated. The count of an interrupted pass is never reported.
-    async fn confirm_count(&self, keeper: &Keeper, last: &Outcome) {
+    async fn confirm_count(&self, service: &StoreService, last: &Outcome) {
         let is_outdated = |known: &Known| {
             if !self.is_count_valid(known) {
                 return Some(());
             }
             if !last.is_interrupted {
-                let mut progress = keeper.progress();
+                let mut progress = service.progress();
                 progress.ring = self.last_inputs.places.ring.unwrap_or_default().0;
                 progress.unchecked_blocks = 0;
                 // A caller that waits for the blocks to be in place must also wait for the pass that a new mark starts.
@@ -402,7 +403,7 @@ impl Changes {
             () = self.view.wait_for(is_outdated) => {}
             _ = health.wait_for(|health| *health != self.last_health) => {}
         }
-        keeper.progress().unchecked_blocks = keeper.store().stored_blocks();
+        service.progress().unchecked_blocks = service.store().stored_blocks();
     }
 
     /// Waits for a change of the volumes that gives a pass something to do.

@@ -73,7 +73,7 @@ impl Pass<'_> {
 
     /// The number of blocks that are verified together.
     pub(super) fn verified_at_once(&self) -> usize {
-        let block_size = u64::from(self.context.keeper.store().geometry().block_size);
+        let block_size = u64::from(self.context.service.store().geometry().block_size);
         usize::try_from(MAX_VERIFIED_BYTES / block_size).unwrap_or(1).clamp(1, 32)
     }
 
@@ -117,12 +117,12 @@ impl Pass<'_> {
         };
         let blocks: Vec<BlockRef> =
             chunk.iter().filter(is_confirmed).map(|sealed| sealed.block).collect();
-        let dropped = self.context.run_blocking(move |keeper| {
+        let dropped = self.context.run_blocking(move |service| {
             let mut dropped = 0;
             for block in blocks {
-                dropped += usize::from(keeper.drop_misplaced(block, version)?);
+                dropped += usize::from(service.drop_misplaced(block, version)?);
             }
-            keeper.sync().map(|()| dropped)
+            service.sync().map(|()| dropped)
         });
         dropped.await.and_then(Result::ok).unwrap_or(0)
     }

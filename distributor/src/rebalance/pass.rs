@@ -82,7 +82,7 @@ impl<'a> Pass<'a> {
             elsewhere: context.elsewhere(ring.ring()),
             ring,
             finder: Finder::new(context.this_peer),
-            tally: Tally::new(&context.keeper, others.unwrap_or_default()),
+            tally: Tally::new(&context.service, others.unwrap_or_default()),
             counted: context.others().into_iter().filter(is_up).collect(),
         };
         *survey = pass.all_rounds(only.as_deref()).await;
@@ -104,7 +104,7 @@ impl<'a> Pass<'a> {
     }
 
     async fn check_blocks(&mut self, only: Option<&[BlockRef]>) {
-        let store = Arc::clone(self.context.keeper.store());
+        let store = Arc::clone(self.context.service.store());
         let is_placed_otherwise =
             |all: &_| other_placements(all, self.ring.version()).next().is_some();
         let has_other_placements = self.context.view.read().all.iter().any(is_placed_otherwise);
@@ -119,7 +119,7 @@ impl<'a> Pass<'a> {
                 None => store.list(after, BATCH),
             };
             let Some(&(last, _)) = batch.last() else { return };
-            self.context.keeper.progress().unchecked_blocks = unchecked;
+            self.context.service.progress().unchecked_blocks = unchecked;
             after = Some(last);
             unchecked = unchecked.saturating_sub(batch.len() as u64);
             self.batch(batch).await;
@@ -171,7 +171,7 @@ impl<'a> Pass<'a> {
         self.drop_deleted(self.missed_deletions(&replies).await).await;
         self.ask_others(&sealed, &mut replies).await;
         // A slow peer delays the replies. Blocks that a writer has deleted meanwhile must not count as lacking copies.
-        sealed.retain(|it| self.context.keeper.store().state(it.block).is_some());
+        sealed.retain(|it| self.context.service.store().state(it.block).is_some());
         let plan = |sealed: SealedBlock| {
             let replies = replies.remove(&sealed.block).unwrap_or_default();
             self.plan(sealed, &replies)
@@ -219,7 +219,7 @@ impl<'a> Pass<'a> {
         let all = known.all.as_ref().filter(|_| ring.version == self.ring.version())?;
         let count = blocks.len();
         let has_room = |peer| !full.contains(&peer);
-        let block_size = self.context.keeper.store().geometry().block_size;
+        let block_size = self.context.service.store().geometry().block_size;
         let find = |(name, state): (BlockRef, _)| {
             let volume = all.volumes.get(&name.volume)?;
             let targets = self.finder.find(&self.ring, volume, &name.whole(), has_room);
@@ -265,9 +265,9 @@ impl<'a> Pass<'a> {
         if blocks.is_empty() {
             return;
         }
-        let dropped = self.context.run_blocking(move |keeper| {
-            blocks.into_iter().try_for_each(|block| keeper.drop_deleted(block).map(drop))?;
-            keeper.sync()
+        let dropped = self.context.run_blocking(move |service| {
+            blocks.into_iter().try_for_each(|block| service.drop_deleted(block).map(drop))?;
+            service.sync()
         });
         if dropped.await != Some(Ok(())) {
             self.tally.retry(1);
@@ -394,7 +394,7 @@ impl<'a> Pass<'a> {
 
     /// The urgency of moving cold data. A peer that is nearly full itself may fill up the cold class.
     fn cooling(&self) -> Urgency {
-        if self.context.keeper.usage().is_nearly_full() {
+        if self.context.service.usage().is_nearly_full() {
             Urgency::Normal
         } else {
             Urgency::Cooling

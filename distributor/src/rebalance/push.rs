@@ -10,7 +10,7 @@ use torus_metadata_core::Healing;
 
 use super::context::Context;
 use super::plan::Step;
-use crate::keeper::REPAIR_EPOCH;
+use crate::service::REPAIR_EPOCH;
 use crate::{PeerError, Peers, Refusal, Request, Response, Usage};
 
 /// How long a peer gets no pieces after its disk has refused one, perhaps because their table cannot grow.
@@ -58,7 +58,7 @@ pub(super) async fn move_one(
     step: Step,
     urgency: Urgency,
 ) -> bool {
-    let block_size = context.keeper.usage().geometry.block_size;
+    let block_size = context.service.usage().geometry.block_size;
     let read = |peer| read_copy(&context, block, seal, peer);
     let bytes = seal.length.into();
     match step {
@@ -116,7 +116,7 @@ pub(super) async fn paced<Delivery: Future<Output = bool>>(
     let Healing { rebuild_rate_min, .. } = context.view.read().healing;
     let micros = rebuild_rate_min.and_then(|rate| (bytes * 1_000_000).checked_div(rate));
     let period = micros.map_or(Duration::MAX, Duration::from_micros);
-    let load = &context.keeper.client_load;
+    let load = &context.service.client_load;
     let deliver = |delivery| OptionFuture::from(delivery).map(|is_stored| is_stored == Some(true));
     match urgency {
         Urgency::LastCopy => prepare.then(deliver).await,
@@ -155,7 +155,7 @@ pub(super) async fn deliver(
 ) -> bool {
     match context.peers.request(peer, put).await {
         Ok(_) => {
-            let mut progress = context.keeper.progress();
+            let mut progress = context.service.progress();
             progress.blocks_moved += 1;
             progress.bytes_moved += bytes;
             true
@@ -163,9 +163,9 @@ pub(super) async fn deliver(
         Err(PeerError::Refused(Refusal::Deleted)) => {
             // This peer missed the deletion while it was down. If a crash undid the drop after the
             // writer has seen that the block is gone, nobody would delete it again.
-            let dropped = context.run_blocking(move |keeper| {
-                let dropped = keeper.drop_deleted(block)?;
-                keeper.sync().map(|()| dropped)
+            let dropped = context.run_blocking(move |service| {
+                let dropped = service.drop_deleted(block)?;
+                service.sync().map(|()| dropped)
             });
             let dropped = dropped.await;
             tracing::info!(%block, %peer, "dropping a block that was deleted on another peer");

@@ -8,7 +8,7 @@ use super::coding::make;
 use super::context::Context;
 use super::plan::RemoteCopy;
 use super::push::Urgency;
-use crate::keeper::{Damage, REPAIR_EPOCH};
+use crate::service::{Damage, REPAIR_EPOCH};
 use crate::{Part, Parts, Request};
 
 /// Why a local copy was not replaced.
@@ -22,11 +22,11 @@ enum Unrepaired {
 
 /// Verifies a local copy, and repairs it if it is corrupt or unsettled.
 pub(super) async fn repair(context: &Context, block: BlockRef) {
-    let is_good = context.run_blocking(move |keeper| keeper.is_good(block)).await;
-    let seal = match context.keeper.store().state(block) {
+    let is_good = context.run_blocking(move |service| service.is_good(block)).await;
+    let seal = match context.service.store().state(block) {
         Some(BlockState::Sealed(seal)) if is_good != Some(true) => Some(seal),
         Some(BlockState::Unsettled) => None,
-        _ => return context.keeper.set_damage(block, None),
+        _ => return context.service.set_damage(block, None),
     };
     // No other peer should have the same piece.
     let asked = if block.piece().is_some() { Vec::new() } else { context.others() };
@@ -37,7 +37,7 @@ pub(super) async fn repair(context: &Context, block: BlockRef) {
         return;
     };
     tracing::warn!(%block, "the local copy of a block is corrupt");
-    context.keeper.count_damage(block);
+    context.service.count_damage(block);
     let mut result = Err(Unrepaired::NoCopy);
     for (&source, _) in copies.iter().filter(|(_, copy)| **copy == RemoteCopy::Sealed(seal)) {
         if result == Err(Unrepaired::NoCopy) {
@@ -50,7 +50,7 @@ pub(super) async fn repair(context: &Context, block: BlockRef) {
     let damage = match result {
         Ok(()) => {
             tracing::info!(%block, "repaired the local copy of a block");
-            context.keeper.counters().repaired += 1;
+            context.service.counters().repaired += 1;
             None
         }
         Err(Unrepaired::NotStored) => {
@@ -62,7 +62,7 @@ pub(super) async fn repair(context: &Context, block: BlockRef) {
             Some(Damage::Everywhere)
         }
     };
-    context.keeper.set_damage(block, damage);
+    context.service.set_damage(block, damage);
 }
 
 /// Replaces a local copy or piece with one that is made from the other parts of its block.

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use torus_base::{Run, Setback, Worker};
+use torus_base::{Run, Worker, WorkerError};
 use torus_blockstore::{BlockRef, BlockState, ScrubPosition};
 use torus_metadata_core::{Scrub, now_ms};
 
 use super::context::Context;
-use crate::Keeper;
+use crate::StoreService;
 
 /// The time in which every copy is verified once.
 const PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -23,7 +23,7 @@ pub(super) struct Scrubber {
     context: Context,
     /// Determines the very first block: peers that started at the same one would verify all copies of a block at the same time.
     seed: u64,
-    /// When the position was last read or saved. The keeper's counters have it from then on.
+    /// When the position was last read or saved. The store service's counters have it from then on.
     saved_at: Option<Instant>,
 }
 
@@ -34,21 +34,21 @@ impl Scrubber {
 
     async fn load_position(&mut self) {
         if self.saved_at.is_none() {
-            let saved = self.context.run_blocking(|keeper| keeper.store().saved_scrub()).await;
+            let saved = self.context.run_blocking(|service| service.store().saved_scrub()).await;
             let position = saved.flatten().unwrap_or_else(|| {
                 let start = nth_block(&self.context, self.seed);
                 ScrubPosition { start, last: start, ..ScrubPosition::default() }
             });
-            self.context.keeper.counters().scrub = position;
+            self.context.service.counters().scrub = position;
             self.saved_at = Some(Instant::now());
         }
     }
 
     /// Verifies the next copy. Returns whether it is damaged.
     async fn verify_next(&self) -> bool {
-        let (context, keeper) = (&self.context, &self.context.keeper);
-        let mut position = keeper.counters().scrub;
-        let next = keeper.store().list(position.last, 1).pop();
+        let (context, service) = (&self.context, &self.context.service);
+        let mut position = service.counters().scrub;
+        let next = service.store().list(position.last, 1).pop();
         let before = std::mem::replace(&mut position.last, next.map(|(block, _)| block));
         position.verified += 1;
         if reaches(before, position.last, position.start) {
@@ -56,28 +56,28 @@ impl Scrubber {
         }
         let mut is_damaged = false;
         if let Some((block, BlockState::Sealed(_))) = next
-            && context.run_blocking(move |keeper| keeper.is_good(block)).await == Some(false)
+            && context.run_blocking(move |service| service.is_good(block)).await == Some(false)
         {
             tracing::warn!(%block, "the scrub found a damaged copy");
-            keeper.suspect(block);
+            service.suspect(block);
             is_damaged = true;
         }
-        keeper.counters().scrub = position;
+        service.counters().scrub = position;
         is_damaged
     }
 
     /// Verifies every block once, as fast as the clients allow. Returns how many copies are damaged.
     async fn verify_all(&self, run: &Run<'_>) -> u64 {
-        let Context { keeper, pacer, .. } = &self.context;
+        let Context { service, pacer, .. } = &self.context;
         {
-            let position = &mut keeper.counters().scrub;
+            let position = &mut service.counters().scrub;
             (position.start, position.verified) = (position.last, 0);
         }
         let mut damaged = 0;
         while !run.must_stop() {
-            let verify = pacer.run(|| keeper.client_load.hold_ups(), self.verify_next());
+            let verify = pacer.run(|| service.client_load.hold_ups(), self.verify_next());
             damaged += u64::from(verify.await);
-            if keeper.counters().scrub.verified == 0 {
+            if service.counters().scrub.verified == 0 {
                 break;
             }
         }
@@ -92,10 +92,10 @@ impl Worker for Scrubber {
 
     async fn wait(&mut self) {
         self.load_position().await;
-        sleep(pause(self.context.keeper.store().stored_blocks())).await;
+        sleep(pause(self.context.service.store().stored_blocks())).await;
     }
 
-    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), Setback> {
+    async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
         self.load_position().await;
         let mut damaged = 0;
         if run.is_requested() {
@@ -104,22 +104,22 @@ impl Worker for Scrubber {
             self.verify_next().await;
         }
         if run.is_requested() || self.saved_at.is_some_and(|at| at.elapsed() >= MAX_PAUSE) {
-            let position = self.context.keeper.counters().scrub;
-            let save = move |keeper: &Keeper| keeper.store().save_scrub(&position);
+            let position = self.context.service.counters().scrub;
+            let save = move |service: &StoreService| service.store().save_scrub(&position);
             self.context.run_blocking(save).await.transpose()?;
             self.saved_at = Some(Instant::now());
         }
         match damaged {
             0 => Ok(()),
-            _ => Err(Setback::Postponed(format!(
+            _ => Err(WorkerError::Postponed(format!(
                 "it has found damaged copies ({damaged}); 'torusctl scrub' waits for their repair"
             ))),
         }
     }
 }
 
-pub(crate) fn scrub_progress(keeper: &Keeper) -> Scrub {
-    let (blocks, counters) = (keeper.store().stored_blocks(), *keeper.counters());
+pub(crate) fn scrub_progress(service: &StoreService) -> Scrub {
+    let (blocks, counters) = (service.store().stored_blocks(), *service.counters());
     let left_ms =
         pause(blocks).as_millis() * u128::from(blocks.saturating_sub(counters.scrub.verified) + 1);
     Scrub { left_ms: left_ms.try_into().ok(), ended_ms: counters.scrub.ended_ms }
@@ -137,7 +137,7 @@ fn pause(stored_blocks: u64) -> Duration {
 
 /// The block before the one at which the scrub begins.
 fn nth_block(context: &Context, seed: u64) -> Option<BlockRef> {
-    let store = context.keeper.store();
+    let store = context.service.store();
     let mut left = seed.checked_rem(store.stored_blocks())?;
     let mut last = None;
     while left > 0 {

@@ -11,7 +11,7 @@ use torus_blockstore::BlockRef;
 use super::plan::LocalCopy;
 use super::redundancy::Copies;
 use crate::Redundancy;
-use crate::keeper::Keeper;
+use crate::service::StoreService;
 
 /// The most blocks that are remembered as wrong.
 const MAX_WRONG: usize = 1 << 16;
@@ -107,7 +107,7 @@ impl Finding {
 
 /// The counts of one pass.
 pub(super) struct Tally<'a> {
-    keeper: &'a Keeper,
+    service: &'a StoreService,
     outcome: Outcome,
     round: Round,
     /// The rounds that must follow the first, and the number of copies to make or drop in them.
@@ -125,9 +125,9 @@ pub(super) struct Tally<'a> {
 
 impl<'a> Tally<'a> {
     /// `others` is the count of the blocks that this pass does not look at.
-    pub(super) fn new(keeper: &'a Keeper, others: Redundancy) -> Self {
+    pub(super) fn new(service: &'a StoreService, others: Redundancy) -> Self {
         Self {
-            keeper,
+            service,
             outcome: Outcome::default(),
             round: Round::Count,
             rounds: BTreeSet::new(),
@@ -137,7 +137,7 @@ impl<'a> Tally<'a> {
             redundancy: others,
             on_one_host: 0,
             began: Instant::now(),
-            bytes_before: keeper.progress().bytes_moved,
+            bytes_before: service.progress().bytes_moved,
         }
     }
 
@@ -190,7 +190,7 @@ impl<'a> Tally<'a> {
         self.outcome.counting = self.began.elapsed();
         self.outcome.is_interrupted |= !is_current;
         if !self.outcome.is_interrupted {
-            let mut progress = self.keeper.progress();
+            let mut progress = self.service.progress();
             progress.redundancy = self.redundancy;
             progress.blocks_on_one_host = self.on_one_host;
         }
@@ -203,7 +203,7 @@ impl<'a> Tally<'a> {
     }
 
     pub(super) fn finish(self) -> Outcome {
-        let mut progress = self.keeper.progress();
+        let mut progress = self.service.progress();
         progress.bytes_per_second = 0;
         progress.blocks_to_move = self.outcome.to_retry + self.outcome.blocked;
         self.outcome
@@ -248,7 +248,7 @@ impl<'a> Tally<'a> {
 
     /// Records that a block has gained a copy of `size` bytes, on another host if `is_elsewhere`.
     pub(super) fn gain_copy(&self, copies: &mut Copies, size: u32, is_elsewhere: bool) {
-        let mut progress = self.keeper.progress();
+        let mut progress = self.service.progress();
         progress.redundancy.gain(copies, size);
         if is_elsewhere && std::mem::take(&mut copies.is_on_one_host) {
             let counted = u64::from(copies.is_counted);
@@ -258,11 +258,11 @@ impl<'a> Tally<'a> {
 
     /// Records that a block has gained `count` parts of `size` bytes.
     pub(super) fn gain_parts(&self, copies: &Copies, count: usize, size: u32) {
-        self.keeper.progress().redundancy.gain_parts(copies, count, size);
+        self.service.progress().redundancy.gain_parts(copies, count, size);
     }
 
     pub(super) fn show_progress(&self) {
-        let mut progress = self.keeper.progress();
+        let mut progress = self.service.progress();
         progress.blocks_to_move = self.to_move;
         let moved = progress.bytes_moved - self.bytes_before;
         let millis = self.began.elapsed().max(Duration::from_millis(1)).as_millis();

@@ -144,10 +144,10 @@ async fn nothing_is_dropped_during_a_metadata_outage() {
     let _rebalancer = Rebalancer::start(server, Arc::new(peers), metadata.clone(), view);
     eventually("the volumes were read", || !cluster.nodes[0].holds(dead)).await;
     // The daemon learns of the new ring, but cannot read the volumes again.
-    cluster.nodes[1].server.keeper().set_ring(RingVersion(3));
+    cluster.nodes[1].server.service().set_ring(RingVersion(3));
     set_ring(&cluster.metadata, 3, 1, [2]).await;
     let has_all = |node: &Node| (1..=20).all(|index| node.holds(block(index)));
-    let left = || server.keeper().progress().blocks_to_move;
+    let left = || server.service().progress().blocks_to_move;
     eventually("the blocks are pushed", || has_all(&cluster.nodes[1]) && left() == 20).await;
     assert!(has_all(&cluster.nodes[0]));
     // They are dropped after the outage.
@@ -164,8 +164,8 @@ async fn blocks_of_unknown_volumes_are_kept() {
     }
     let _daemons = start_daemons(&cluster);
     set_ring(&cluster.metadata, 3, 1, [2]).await;
-    let held_back = || cluster.nodes[0].server.keeper().progress().blocks_to_move;
-    let rings = || cluster.nodes.iter().map(|node| node.server.keeper().ring().0);
+    let held_back = || cluster.nodes[0].server.service().progress().blocks_to_move;
+    let rings = || cluster.nodes.iter().map(|node| node.server.service().ring().0);
     eventually("all are blocked", || held_back() == 5 && rings().eq([3, 3])).await;
     // They are not copied either, because the number of copies depends on the volume.
     assert_eq!(
@@ -235,7 +235,7 @@ async fn all_copies_of_an_open_window_are_kept() {
     cluster.pool.put(peers, block(1), epoch, content(1)).await.unwrap();
     let _daemons = start_daemons(&cluster);
     set_ring(&cluster.metadata, 3, 1, [4]).await;
-    let held_back = |node: &Node| node.server.keeper().progress().blocks_to_move == 1;
+    let held_back = |node: &Node| node.server.service().progress().blocks_to_move == 1;
     eventually("the new peer has a copy", || cluster.nodes[3].holds(block(1))).await;
     eventually("the copies on the old peers are blocked", || {
         cluster.nodes[..3].iter().all(held_back)
@@ -257,7 +257,7 @@ async fn a_full_peer_gets_no_copies_until_it_has_space() {
     set_ring(&cluster.metadata, 3, 1, [2]).await;
     let daemon = start_daemon(&cluster, &cluster.nodes[0]);
     let _other_daemon = start_daemon(&cluster, &cluster.nodes[1]);
-    let left = || cluster.nodes[0].server.keeper().progress().blocks_to_move;
+    let left = || cluster.nodes[0].server.service().progress().blocks_to_move;
     // Ten copies are missing on peer 2, and ten are misplaced on peer 1.
     eventually("the blocks wait", || left() == 20).await;
     assert_eq!((cluster.nodes[0].store.used_blocks(), other.used_blocks()), (10, 30));
@@ -334,7 +334,7 @@ async fn blocks_of_an_open_window_are_kept_until_a_checkpoint_includes_them() {
     set_ring(&cluster.metadata, 3, 1, [3]).await;
     let has_all = |node: &Node| (1..=20).all(|index| node.holds(block(index)));
     eventually("the new peer has copies", || has_all(&cluster.nodes[2])).await;
-    let held_back = |node: &Node| node.server.keeper().progress().blocks_to_move == 20;
+    let held_back = |node: &Node| node.server.service().progress().blocks_to_move == 20;
     eventually("the copies on the old peers are blocked", || {
         cluster.nodes[..2].iter().all(held_back)
     })
@@ -353,9 +353,9 @@ async fn blocks_written_with_an_old_ring_are_moved() {
     let placement = cluster.pool.current_placement(volume(1)).await.unwrap();
     let _daemons = start_daemons(&cluster);
     set_ring(&cluster.metadata, 3, 1, [2]).await;
-    let rings = || cluster.nodes.iter().map(|node| node.server.keeper().ring().0);
+    let rings = || cluster.nodes.iter().map(|node| node.server.service().ring().0);
     eventually("all use the new ring", || rings().eq([3, 3])).await;
-    let progress = || *cluster.nodes[0].server.keeper().progress();
+    let progress = || *cluster.nodes[0].server.service().progress();
     eventually("a pass is over", || progress().unchecked_blocks == 0).await;
     for index in 1..=3 {
         let old = cluster.pool.peers_of(block(index), placement.clone()).await.unwrap();
@@ -378,7 +378,7 @@ async fn open_blocks_are_not_moved() {
     cluster.pool.append(vec![peer(1)], append).await.unwrap();
     let daemons = start_daemons(&cluster);
     set_ring(&cluster.metadata, 3, 1, [2]).await;
-    let progress = || *cluster.nodes[0].server.keeper().progress();
+    let progress = || *cluster.nodes[0].server.service().progress();
     eventually("the block waits", || progress().blocks_to_move == 1).await;
     assert!(!cluster.nodes[1].holds(block(1)));
     let seal = Seal::of(b"open");

@@ -4,7 +4,7 @@ use torus_blockstore::{Append, BlockRef, VolumeId};
 use torus_dial::Access;
 use torus_metadata_core::ConnectedUser;
 
-use crate::keeper::REPAIR_EPOCH;
+use crate::service::REPAIR_EPOCH;
 use crate::{Request, StateQuery};
 
 /// Admins and operators may make all requests. Others may use their volumes, and must not pretend to be a

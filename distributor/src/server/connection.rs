@@ -103,9 +103,9 @@ pub(super) async fn serve(
         return server.forward(hello, reader, writer).await;
     }
     let outbox = Outbox::new(writer);
-    let keeper = server.keeper();
-    let block_size = keeper.store().geometry().block_size;
-    welcome(server.identity(), block_size, keeper.is_usable(), &hello, &outbox)?;
+    let service = server.service();
+    let block_size = service.store().geometry().block_size;
+    welcome(server.identity(), block_size, service.is_usable(), &hello, &outbox)?;
     let mut session = Session {
         server,
         outbox: Arc::clone(&outbox),
@@ -119,7 +119,7 @@ pub(super) async fn serve(
         ended = session.receive(FrameReader::new(reader, block_size)) => ended,
         () = outbox.run(None) => Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
         () = server.inner.stop.cancelled() => Ok(()),
-        () = server.keeper().stalled() => Ok(()),
+        () = server.service().stalled() => Ok(()),
     }
 }
 
@@ -282,11 +282,11 @@ impl Session<'_> {
     async fn raise_epoch(&self, request: &Request) {
         let Request::Append(append) = request else { return };
         let (volume, epoch) = (append.block.volume, append.epoch);
-        let keeper = &self.server.inner.keeper;
-        if keeper.is_unseen_epoch(volume, epoch) {
+        let service = &self.server.inner.service;
+        if service.is_unseen_epoch(volume, epoch) {
             self.flush();
-            let keeper = Arc::clone(keeper);
-            let raised = tokio::task::spawn_blocking(move || keeper.fence(volume, epoch)).await;
+            let service = Arc::clone(service);
+            let raised = tokio::task::spawn_blocking(move || service.fence(volume, epoch)).await;
             // If this fails, the append itself fails with the same error.
             drop(raised);
         }

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use super::Responder;
 use crate::Response;
-use crate::keeper::Keeper;
 use crate::outbox::Outbox;
+use crate::service::StoreService;
 
 /// A reply that waits for a sync.
 pub(super) struct Waiter {
@@ -29,16 +29,16 @@ type Waiters = Mutex<Vec<(u64, Waiter)>>;
 
 /// A handle to the sync thread. The thread ends after this is dropped.
 pub(super) struct Syncer {
-    keeper: Arc<Keeper>,
+    service: Arc<StoreService>,
     waiters: Arc<Waiters>,
     wake: SyncSender<()>,
 }
 
 impl Syncer {
-    pub(super) fn start(keeper: Arc<Keeper>) -> std::io::Result<Self> {
+    pub(super) fn start(service: Arc<StoreService>) -> std::io::Result<Self> {
         let ((wake, woken), waiters) = (sync_channel(1), Arc::default());
-        let syncer = Self { keeper: Arc::clone(&keeper), waiters: Arc::clone(&waiters), wake };
-        let work = move || woken.iter().for_each(|()| run(&keeper, &waiters));
+        let syncer = Self { service: Arc::clone(&service), waiters: Arc::clone(&waiters), wake };
+        let work = move || woken.iter().for_each(|()| run(&service, &waiters));
         thread::Builder::new().name("torus-sync".to_owned()).spawn(work)?;
         Ok(syncer)
     }
@@ -46,7 +46,7 @@ impl Syncer {
     /// Sends the reply after a sync that starts after this call. The caller must [begin](Self::begin) one.
     pub(super) fn after_sync(&self, waiter: Waiter) {
         let mut waiters = self.waiters.lock();
-        waiters.push((self.keeper.store().next_sync(), waiter));
+        waiters.push((self.service.store().next_sync(), waiter));
     }
 
     /// Begins a sync if replies wait for one.
@@ -66,14 +66,14 @@ fn next_batch(waiters: &Waiters) -> Option<(u64, Vec<Waiter>)> {
     Some((number, waiters.drain(..count).map(|(_, waiter)| waiter).collect()))
 }
 
-fn run(keeper: &Keeper, waiters: &Waiters) {
+fn run(service: &StoreService, waiters: &Waiters) {
     while let Some((number, batch)) = next_batch(waiters) {
         let began = Instant::now();
-        let synced = keeper.sync_through(number);
-        keeper.record_sync(began.elapsed());
+        let synced = service.sync_through(number);
+        service.record_sync(began.elapsed());
         let mut outboxes: Vec<Arc<Outbox>> = Vec::new();
         for Waiter { response, responder, waits_since } in batch {
-            waits_since.inspect(|since| keeper.client_load.add_wait(since.elapsed()));
+            waits_since.inspect(|since| service.client_load.add_wait(since.elapsed()));
             if let Some(outbox) = responder.outbox()
                 && !outboxes.iter().any(|known| Arc::ptr_eq(known, &outbox))
             {

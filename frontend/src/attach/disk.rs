@@ -101,7 +101,7 @@ impl Disk {
         let options = AttachOptions {
             index,
             sector_size: self.options.sector_size,
-            patience: self.options.patience(),
+            time_limit: self.options.time_limit(),
             // A udev rule makes /dev/torus/NAME of it.
             backend: Some(self.backend.clone()),
         };
@@ -151,7 +151,7 @@ impl Disk {
 
     async fn reconnect(&mut self, device: &Device) -> Result<(), Failure> {
         let socket = self.connect().await?;
-        Ok(kernel::reconnect(device, &self.backend, self.options.patience(), socket).await?)
+        Ok(kernel::reconnect(device, &self.backend, self.options.time_limit(), socket).await?)
     }
 
     /// Serves the device until it is detached.

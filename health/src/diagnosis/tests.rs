@@ -14,7 +14,7 @@ fn peers() -> [Peer; 4] {
     [1, 2, 3, 4].map(|it| Peer::new(id(it), format!("h{it}:1"), String::new(), 9))
 }
 
-fn path(to: u8, passage: Passage) -> Path {
+fn path(to: u8, passage: LinkState) -> Path {
     Path {
         to: id(to),
         passage,
@@ -28,10 +28,10 @@ fn path(to: u8, passage: Passage) -> Path {
 /// `disk`: the milliseconds of recent syncs, of syncs and of reads. `slow_for`: the seconds of a complaint.
 fn found(disk: [u64; 3], slow_for: u64, lossy: &[(u8, u8)]) -> String {
     let peers = peers();
-    let patients = peers.each_ref().map(|peer| {
+    let disks = peers.each_ref().map(|peer| {
         let millis = if peer.id == id(3) { disk } else { QUICK };
         let [recent_sync_micros, sync_micros, read_micros] = millis.map(|it| it * 1000);
-        Patient { peer, recent_sync_micros, sync_micros, read_micros }
+        DiskStats { peer, recent_sync_micros, sync_micros, read_micros }
     });
     let complaint = LastingComplaint {
         volume: VolumeId::new(1).unwrap(),
@@ -39,14 +39,14 @@ fn found(disk: [u64; 3], slow_for: u64, lossy: &[(u8, u8)]) -> String {
         complaint: Complaint::Slow,
         lasting_ms: slow_for * 1000,
     };
-    let paths = lossy.iter().map(|(from, to)| (id(*from), path(*to, Passage::Lossy))).collect();
-    let diagnosis = diagnose(&patients, &Symptoms { paths, complaints: vec![complaint] });
+    let paths = lossy.iter().map(|(from, to)| (id(*from), path(*to, LinkState::Lossy))).collect();
+    let diagnosis = diagnose(&disks, &HealthReports { paths, complaints: vec![complaint] });
     assert!(diagnosis.peers.keys().all(|peer| *peer == id(3)));
     let ailments = diagnosis.peers.values().map(|it| match it {
-        Ailment::SlowSyncs(_) => "syncs",
-        Ailment::SlowReads(_) => "reads",
-        Ailment::Busy => "busy",
-        Ailment::Shunned(..) => "network",
+        DiskFault::SlowSyncs(_) => "syncs",
+        DiskFault::SlowReads(_) => "reads",
+        DiskFault::Busy => "busy",
+        DiskFault::Shunned(..) => "network",
     });
     let hosts = diagnosis.paths.iter().flat_map(BadPaths::suspects).map(String::as_str);
     ailments.chain(hosts).collect::<Vec<_>>().join(" ")
@@ -75,8 +75,11 @@ fn a_single_bad_path_names_both_ends() {
 
 #[test]
 fn a_peer_miscounts_only_if_it_has_no_detour() {
-    use Passage::{Clear, Down};
+    use LinkState::{Clear, Down};
     let paths = [(1, 2, Down), (1, 3, Down), (2, 1, Down), (2, 3, Clear)];
     let paths = paths.map(|(from, to, passage)| (id(from), path(to, passage))).into();
-    assert_eq!(miscounting(&peers(), &Symptoms { paths, complaints: Vec::new() }), [id(1)].into());
+    assert_eq!(
+        miscounting(&peers(), &HealthReports { paths, complaints: Vec::new() }),
+        [id(1)].into()
+    );
 }

@@ -14,7 +14,7 @@ fn id(number: u128) -> PeerId {
 }
 
 /// A word for each peer: its host, then `!` if it is down, `+` if it has restarted since the census, `#` if it is full.
-fn situation(copies: u32, peers: &str) -> Situation {
+fn situation(copies: u32, peers: &str) -> ClusterState {
     let peer = |(word, number): (&str, u128)| Peer {
         presence: match word.contains('!') {
             true => Presence::Absent { ms: 0 },
@@ -25,7 +25,7 @@ fn situation(copies: u32, peers: &str) -> Situation {
     };
     let peers: Vec<_> = peers.split(' ').zip(0..).map(peer).collect();
     let members = peers.iter().map(|it| RingMember::new(it.id, 100, it.failure_domain())).collect();
-    Situation::new(
+    ClusterState::new(
         Ring {
             version: RingVersion(0),
             kind: RingKind::Ketama,

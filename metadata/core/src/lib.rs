@@ -43,13 +43,13 @@ pub use machine::backup::{Backup, BackupError, BackupInfo};
 pub use model::{
     Activity, Answer, Applied, AuditEntry, AuthorityId, BlockForm, Candidates, Classes, Coding,
     Command, Compaction, ContentVersion, Cooling, Counters, Domains, Event, EventKind,
-    FeatureLevel, Feed, Forwarding, GlobalMetadata, Group, GroupMember, Head, Healing, Incident,
-    IssuedCredentials, LastKnown, LastingComplaint, Latency, Limits, Lock, LogPosition,
-    Maintenance, Mark, Meter, Minute, NodeId, Obstacle, Operation, Outcome, Parent, Passage, Path,
-    Peer, Presence, ProtectedKey, Provision, Query, Reading, Reason, ReasonKind, Record,
-    RecordEdit, Refusal, Report, Requests, Response, Retired, Revision, Ring, RingKind,
-    RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site, SlowPeers, Snapshot,
-    SnapshotId, SnapshotOwner, Step, Stopwatch, Symptoms, Table, Task, Tenancy, Token, TokenId,
+    FeatureLevel, Feed, Forwarding, GlobalMetadata, Group, GroupMember, Head, Healing,
+    HealthReports, Incident, IssuedCredentials, LastKnown, LastingComplaint, Latency, Limits,
+    LinkState, Lock, LogPosition, Maintenance, Mark, Meter, Minute, NodeId, Obstacle, Operation,
+    Outcome, Parent, Path, Peer, Presence, ProtectedKey, Provision, Query, Reading, Reason,
+    ReasonKind, Record, RecordEdit, Refusal, Report, Requests, Response, Retired, Revision, Ring,
+    RingKind, RingKindError, RingMember, RingVersion, Scrub, Session, SessionId, Site, SlowPeers,
+    Snapshot, SnapshotId, SnapshotOwner, Step, Stopwatch, Table, Task, Tenancy, Token, TokenId,
     Transaction, Trashed, Volume, VolumeActivity, VolumeDefaults, VolumeEdit, VolumeFormat,
     VolumeList, VolumeSetting, Window, WriterAnswer, WriterId, WriterRequest, WriterRequestId,
     deciding_layouts, drop_while_enough, failing_machines, final_name, heal, host_of, layouts,
@@ -66,3 +66,7 @@ pub use service::queries::Queries;
 pub use service::view::{Followed, Known, PeerMap, Scope, Share, View};
 pub use service::{Filter, MetadataService, Watch, WatchItem};
 pub use state::{BLOCK_SIZE_MAX, State, block_size_is_valid};
+
+// The names of earlier releases.
+#[doc(hidden)]
+pub use self::{HealthReports as Symptoms, LinkState as Passage};

@@ -1,5 +1,5 @@
 //! The replicated state machine of a member: the state, the last responses to clients for detecting
-//! duplicates, and the tenure of the leader that may expire sessions.
+//! duplicates, and the leader token of the leader that may expire sessions.
 //!
 //! Pure, as the state is. The history of events, which watches read, is not replicated.
 
@@ -19,12 +19,12 @@ use crate::model::{
 use crate::planted::{InjectedBug, is_planted};
 use crate::state::{Floor, State};
 
-/// A leader's permission to expire sessions: a random number. A new leader commits its own tenure
+/// A leader's permission to expire sessions: a random number. A new leader commits its own leader token
 /// before it answers keep-alives, which invalidates expiries that earlier leaders have proposed.
 /// (The term would not do, because a term may have several leaders, one after the other.)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(transparent)]
-pub struct Tenure(pub u64);
+pub struct LeaderToken(pub u64);
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -42,12 +42,12 @@ pub enum Proposal {
     },
     /// A new leader starts to track sessions. Its clock, in milliseconds since 1970, sets the floor of the counters.
     #[n(1)]
-    BeginTenure(#[n(0)] Tenure, #[n(1)] Option<u64>),
-    /// Expires sessions, if `tenure` is still the newest.
+    BeginLeadership(#[n(0)] LeaderToken, #[n(1)] Option<u64>),
+    /// Expires sessions, if `token` is still the newest.
     #[n(2)]
     Expire {
         #[n(0)]
-        tenure: Tenure,
+        token: LeaderToken,
         #[n(1)]
         sessions: Vec<SessionId>,
     },
@@ -63,8 +63,8 @@ impl Proposal {
             Self::Command { audit: Some(_), command, .. } => command.level().max(FeatureLevel(3)),
             Self::Command { command, .. } => command.level(),
             Self::RaiseLevel(level, _) => *level,
-            Self::BeginTenure(_, Some(_)) => FeatureLevel::FLOOR,
-            Self::BeginTenure(_, None) | Self::Expire { .. } => FeatureLevel(1),
+            Self::BeginLeadership(_, Some(_)) => FeatureLevel::FLOOR,
+            Self::BeginLeadership(_, None) | Self::Expire { .. } => FeatureLevel(1),
         }
     }
 
@@ -83,21 +83,21 @@ impl Proposal {
 pub struct Machine {
     pub state: State,
     pub(crate) responses: ResponseCache,
-    pub tenure: Tenure,
+    pub token: LeaderToken,
     pub history: History,
 }
 
 impl Machine {
     /// Restores a machine from a snapshot. Its history starts empty.
-    pub(crate) fn restored(state: State, responses: ResponseCache, tenure: Tenure) -> Self {
+    pub(crate) fn restored(state: State, responses: ResponseCache, token: LeaderToken) -> Self {
         let history = History::starting_at(state.revision());
-        Self { state, responses, tenure, history }
+        Self { state, responses, token, history }
     }
 
     /// Prepares the machine for a new group at `now_ms`, in milliseconds since 1970.
     pub fn into_next_generation(mut self, now_ms: u64) -> Self {
         self.state.begin_generation(now_ms);
-        Self::restored(self.state, self.responses, self.tenure)
+        Self::restored(self.state, self.responses, self.token)
     }
 
     /// Makes a daemon the only member of the next generation, and records that with the `origin` of the metadata.
@@ -139,12 +139,12 @@ impl Machine {
                 self.responses.insert(index, request, &response);
                 response
             }
-            Proposal::BeginTenure(tenure, now_ms) => {
-                self.tenure = tenure;
+            Proposal::BeginLeadership(token, now_ms) => {
+                self.token = token;
                 self.state.floor = now_ms.map(Floor::at);
                 self.done()
             }
-            Proposal::Expire { tenure, sessions } if tenure == self.tenure => {
+            Proposal::Expire { token, sessions } if token == self.token => {
                 self.change(Command::ExpireSessions(sessions))
             }
             Proposal::Expire { .. } => self.done(),
@@ -214,14 +214,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_tenure_ends_sessions() {
+    fn only_the_newest_token_ends_sessions() {
         let mut machine = initialised();
-        machine.apply(2, Proposal::BeginTenure(Tenure(70), None)).unwrap();
+        machine.apply(2, Proposal::BeginLeadership(LeaderToken(70), None)).unwrap();
         request(&mut machine, 3, 1).unwrap();
         let sessions: Vec<_> = machine.state.sessions().map(|Session { id, .. }| *id).collect();
-        machine.apply(4, Proposal::BeginTenure(Tenure(30), None)).unwrap();
+        machine.apply(4, Proposal::BeginLeadership(LeaderToken(30), None)).unwrap();
         let expire =
-            |tenure| Proposal::Expire { tenure: Tenure(tenure), sessions: sessions.clone() };
+            |token| Proposal::Expire { token: LeaderToken(token), sessions: sessions.clone() };
         machine.apply(5, expire(70)).unwrap();
         assert_eq!(machine.state.sessions().count(), 1);
         machine.apply(6, expire(30)).unwrap();

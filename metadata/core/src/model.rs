@@ -38,8 +38,8 @@ use torus_blockstore::{BlockSpec, DiskClass, PeerId, Split};
 use torus_dial::User;
 
 pub use self::activity::{
-    Activity, Counters, LastingComplaint, Latency, Meter, Minute, Operation, Passage, Path,
-    Reading, Report, Requests, Scrub, Stopwatch, Symptoms, VolumeActivity,
+    Activity, Counters, HealthReports, LastingComplaint, Latency, LinkState, Meter, Minute,
+    Operation, Path, Reading, Report, Requests, Scrub, Stopwatch, VolumeActivity,
 };
 pub use self::classes::{Classes, Cooling, Mark};
 pub use self::coding::{Candidates, Coding};

@@ -23,7 +23,7 @@ use super::transport::SharedTransport;
 use super::{MemberOptions, MemberState, Tuning};
 use crate::client::Client;
 use crate::codec;
-use crate::machine::{Proposal, Tenure};
+use crate::machine::{LeaderToken, Proposal};
 use crate::model::{
     Applied, AuditEntry, Command, FeatureLevel, Latency, NodeId, Outcome, Refusal, RequestId,
     Response, Revision, SessionId,
@@ -59,7 +59,7 @@ pub(super) struct Core {
     pub(super) is_removed: watch::Sender<bool>,
     pub(super) leader_sessions: Mutex<Option<LeaderSessions>>,
     /// Notified when `leader_sessions` is set.
-    pub(super) tenure_began: Notify,
+    pub(super) token_began: Notify,
     /// The daemons that asked this one to let them join while it did not belong to a cluster, and
     /// when.
     pub(super) recent_joins: Mutex<BTreeMap<PeerId, Instant>>,
@@ -77,7 +77,7 @@ pub(super) struct Core {
 
 /// What a leader knows about sessions.
 pub(super) struct LeaderSessions {
-    pub(super) tenure: Tenure,
+    pub(super) token: LeaderToken,
     pub(super) deadlines: Deadlines,
 }
 
@@ -102,7 +102,7 @@ impl Core {
             former_members: OnceLock::new(),
             is_removed: watch::Sender::new(false),
             leader_sessions: Mutex::default(),
-            tenure_began: Notify::new(),
+            token_began: Notify::new(),
             recent_joins: Mutex::default(),
             requests,
             change_lock: Semaphore::new(1),
@@ -294,7 +294,7 @@ impl Core {
     ) -> Result<Response, Failure> {
         let node = self.member()?;
         if !is_planted(InjectedBug::LevelUnchecked) {
-            let waited = timeout(ATTEMPT_TIMEOUT, self.wait_for_tenure(&node)).await;
+            let waited = timeout(ATTEMPT_TIMEOUT, self.wait_for_leadership(&node)).await;
             waited.map_err(|_| Failure::Unavailable)??;
         }
         let audit = audit.filter(|_| self.replica.read().state.level() >= FeatureLevel(3));
@@ -308,11 +308,11 @@ impl Core {
         Ok(response)
     }
 
-    /// Returns when this member can take commands: it leads, and has begun its tenure. Its state is then up to date.
-    async fn wait_for_tenure(&self, node: &RaftNode) -> Result<(), Failure> {
+    /// Returns when this member can take commands: it leads, and has begun its leader token. Its state is then up to date.
+    async fn wait_for_leadership(&self, node: &RaftNode) -> Result<(), Failure> {
         let mut leadership = node.leadership();
         loop {
-            let began = self.tenure_began.notified();
+            let began = self.token_began.notified();
             let Leadership { leader, is_self, .. } = leadership.borrow_and_update().clone();
             if leader.as_ref().is_none_or(|leader| leader.node != node.identity().node) {
                 return Err(not_leader(node, leader));
@@ -320,8 +320,8 @@ impl Core {
             if is_self && node.is_full() {
                 return Err(Failure::NoSpace);
             }
-            let own = self.leader_sessions().as_ref().map(|sessions| sessions.tenure);
-            if is_self && own == Some(self.replica.read().tenure) {
+            let own = self.leader_sessions().as_ref().map(|sessions| sessions.token);
+            if is_self && own == Some(self.replica.read().token) {
                 return Ok(());
             }
             tokio::select! {
@@ -348,9 +348,9 @@ impl Core {
         let mut leader_sessions = self.leader_sessions();
         let Some(leader_sessions) = leader_sessions
             .as_mut()
-            .filter(|leader_sessions| leader_sessions.tenure == machine.tenure)
+            .filter(|leader_sessions| leader_sessions.token == machine.token)
         else {
-            // Its tenure has not begun yet, or another leader's has.
+            // Its leader token has not begun yet, or another leader's has.
             return Err(Failure::Unavailable);
         };
         let now = Instant::now();
@@ -378,9 +378,9 @@ impl Backend for Core {
                     self.activity.add(reports);
                     Reply::KeptAlive(ended)
                 }
-                Call::Symptoms => {
+                Call::HealthReports => {
                     self.leader()?;
-                    Reply::Symptoms(self.activity.symptoms())
+                    Reply::HealthReports(self.activity.symptoms())
                 }
                 Call::Activity => {
                     self.leader()?;

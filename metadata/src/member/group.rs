@@ -8,10 +8,10 @@ use torus_raft::{RaftNode, Role, Status};
 
 use super::change::{CHECK_INTERVAL, check_leader, retry_on_conflict};
 use super::core::Core;
+use super::domains::FailureDomains;
 use super::leadership::transfer_to_successor;
 use super::level::maintain_level;
 use super::probes::{is_ready, near_learners, ready_learners, silent_voters};
-use super::seats::Seats;
 use super::voters::VoterChoice;
 use crate::model::{NodeId, Peer, Refusal};
 use crate::rpc::Failure;
@@ -101,7 +101,7 @@ fn unasked_choice(core: &Core, status: &Status) -> VoterChoice {
         ready: near_learners(status).map(|learner| learner.node).collect(),
         matched: voters().filter_map(|it| Some((it.node, it.matched?))).collect(),
         voters_max,
-        seats: Seats::new(&members.collect::<Vec<_>>()),
+        domains: FailureDomains::new(&members.collect::<Vec<_>>()),
         given_up: given_up.map(|(node, _)| *node).collect(),
     }
 }

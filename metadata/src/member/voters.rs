@@ -5,13 +5,13 @@
 //! group works without both, or the one, but with two every change is on two disks when it is
 //! answered.
 //!
-//! Votes are [spread](super::seats) over zones and hosts, and fewer voters are better than a majority in one of them. They
+//! Votes are [spread](super::domains) over zones and hosts, and fewer voters are better than a majority in one of them. They
 //! move only if that makes the group safer, or takes a vote from a slow disk. So an operator can choose among equal voters.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::seats::{Safety, Seats};
+use super::domains::{FailureDomains, Safety};
 use crate::model::majority;
 use crate::planted::{InjectedBug, is_planted};
 
@@ -25,7 +25,7 @@ pub(super) struct VoterChoice {
     /// Index up to which the log of each voter is known to match the leader's.
     pub(super) matched: BTreeMap<u64, u64>,
     pub(super) voters_max: usize,
-    pub(super) seats: Seats,
+    pub(super) domains: FailureDomains,
     /// Members that have been absent for so long that their blocks are given up. Never the leader.
     pub(super) given_up: BTreeSet<u64>,
 }
@@ -55,9 +55,9 @@ impl VoterChoice {
 
     /// A voter on a fast disk that should lead, so that the vote of this leader can leave its slow one.
     pub(super) fn faster_leader(&self) -> Option<u64> {
-        let is_fast = |node: &&u64| !self.seats.is_slow(**node) && !self.given_up.contains(node);
+        let is_fast = |node: &&u64| !self.domains.is_slow(**node) && !self.given_up.contains(node);
         let fast = self.voters.iter().filter(is_fast).max_by_key(|node| self.matched.get(node));
-        let leader = *fast.filter(|_| self.seats.is_slow(self.leader))?;
+        let leader = *fast.filter(|_| self.domains.is_slow(self.leader))?;
         let other = Self { leader, ..self.clone() };
         (self.safety(&other.best()) > self.safety(&self.best())).then_some(leader)
     }
@@ -66,7 +66,7 @@ impl VoterChoice {
     pub(super) fn would_slow_down(&self, voters: &BTreeSet<u64>, silent: &BTreeSet<u64>) -> bool {
         silent.is_subset(voters)
             && voters.len() == self.voters.len()
-            && voters.difference(&self.voters).any(|node| self.seats.is_slow(*node))
+            && voters.difference(&self.voters).any(|node| self.domains.is_slow(*node))
             && self.safety(voters) < self.safety(&self.voters)
     }
 
@@ -135,18 +135,18 @@ impl VoterChoice {
         candidates.sort_by_key(|node| {
             (
                 *node != self.leader,
-                self.seats.is_slow(*node),
+                self.domains.is_slow(*node),
                 !self.voters.contains(node),
                 Reverse(self.matched.get(node)),
             )
         });
         let counts = (1..=candidates.len()).filter(|&it| best_count(it, self.voters_max) == it);
-        let choices = counts.map(|count| self.seats.choose(&candidates, count));
+        let choices = counts.map(|count| self.domains.choose(&candidates, count));
         choices.max_by_key(|voters| self.safety(voters)).unwrap_or_else(|| self.voters.clone())
     }
 
     fn safety(&self, voters: &BTreeSet<u64>) -> Safety {
-        self.seats.safety(voters, &self.given_up)
+        self.domains.safety(voters, &self.given_up)
     }
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Resu
 fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
     match call {
         Call::Execute(..) | Call::KeepAlive(..) if user.role == Role::Viewer => false,
-        Call::KeepAlive(..) | Call::Activity | Call::Symptoms => true,
+        Call::KeepAlive(..) | Call::Activity | Call::HealthReports => true,
         Call::Query(query, _) => match query {
             Query::Cluster
             | Query::Volumes

@@ -3,7 +3,7 @@
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::model::{Activity, Report, Symptoms};
+use crate::model::{Activity, HealthReports, Report};
 use crate::now_ms;
 use crate::state::State;
 
@@ -39,7 +39,7 @@ impl ActivityTracker {
         Activity { paths: Default::default(), ..activity.clone() }
     }
 
-    pub(crate) fn symptoms(&self) -> Symptoms {
+    pub(crate) fn symptoms(&self) -> HealthReports {
         self.lock().activity.symptoms()
     }
 

@@ -75,7 +75,7 @@ impl Client {
             contexts.retain(|_| headers.have_chunks());
             let params = ConnectionParams::new(&export.info(), headers, contexts);
             let settings = Settings {
-                roaming: &Roaming::new(&crate::Helpers::default()),
+                migration: &ThreadMigration::new(&crate::Helpers::default()),
                 shutdown: &token,
                 parks: false,
                 budget,

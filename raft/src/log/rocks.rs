@@ -2,13 +2,13 @@
 //!
 //! Two column families: `raft_log` maps indexes, u64 big-endian, to entries; `raft_meta` maps names
 //! to values. [`files`] lists what is in the folder. [`check`] tells a torn write from a damaged log when it is opened, and
-//! [`keeper`] looks after the files while it is open.
+//! [`file_guard`] looks after the files while it is open.
 
 mod acknowledged;
 mod check;
+mod file_guard;
 mod files;
 mod framing;
-mod keeper;
 mod options;
 #[cfg(test)]
 mod tests;
@@ -21,8 +21,8 @@ use torus_base::replace_dir;
 use torus_rocksdb::{ColumnFamily, DB, Direction, IteratorMode, WriteBatch, WriteOptions};
 
 use self::acknowledged::Acknowledged;
+use self::file_guard::FileGuard;
 use self::files::Lock;
-use self::keeper::Keeper;
 use self::options::{
     LOG, META, families, open_for_reading, options, unreadable_is_damaged, with_kind,
 };
@@ -84,24 +84,24 @@ impl Storage for RocksStorage {
 struct Rocks {
     db: DB,
     /// `None` if the log is open only for reading.
-    keeper: Option<Keeper>,
+    file_guard: Option<FileGuard>,
 }
 
 impl Rocks {
     /// Wraps a read-only database. `None` if nothing was ever written to it.
     fn read_only(db: DB) -> Option<Self> {
-        db.cf_handle(META).is_some().then_some(Self { db, keeper: None })
+        db.cf_handle(META).is_some().then_some(Self { db, file_guard: None })
     }
 
     /// Opens the log for writing. It must have been checked, because RocksDB drops whatever follows damage.
     fn writable(lock: Lock) -> io::Result<Self> {
-        let keeper = Keeper::new(lock)?;
-        let dir = keeper.dir();
+        let file_guard = FileGuard::new(lock)?;
+        let dir = file_guard.dir();
         let db = DB::open_cf_descriptors(&options(), dir, families()).map_err(with_kind)?;
         // RocksDB has moved all that it found to synced tables (`avoid_flush_during_recovery` is off).
-        keeper.acknowledge(&db)?;
-        keeper.tend(&db)?;
-        Ok(Self { db, keeper: Some(keeper) })
+        file_guard.acknowledge(&db)?;
+        file_guard.tend(&db)?;
+        Ok(Self { db, file_guard: Some(file_guard) })
     }
 
     /// Checks a log, and reads all of it. Damage in a table would otherwise stop the node later, and again after every start.
@@ -137,11 +137,11 @@ impl Rocks {
         let mut options = WriteOptions::default();
         options.set_sync(sync);
         self.db.write_opt(batch, &options).map_err(io::Error::other)?;
-        if sync { self.keeper()?.acknowledge(&self.db) } else { Ok(()) }
+        if sync { self.file_guard()?.acknowledge(&self.db) } else { Ok(()) }
     }
 
-    fn keeper(&self) -> io::Result<&Keeper> {
-        self.keeper.as_ref().ok_or_else(|| io::Error::other("the log is open only for reading"))
+    fn file_guard(&self) -> io::Result<&FileGuard> {
+        self.file_guard.as_ref().ok_or_else(|| io::Error::other("the log is open only for reading"))
     }
 
     fn log(&self) -> io::Result<&ColumnFamily> {
@@ -198,17 +198,17 @@ impl Records for Rocks {
     }
 
     fn tend(&self) -> io::Result<bool> {
-        self.keeper()?.tend(&self.db)
+        self.file_guard()?.tend(&self.db)
     }
 
     fn copy(&self) -> io::Result<()> {
-        let dir = self.keeper()?.dir();
+        let dir = self.file_guard()?.dir();
         remove_copies(dir)?;
         self.copy_to(&dir.with_extension(NEW))
     }
 
     fn switch_to_copy(self: Box<Self>) -> io::Result<Box<dyn Records>> {
-        let dir = self.keeper()?.dir().to_owned();
+        let dir = self.file_guard()?.dir().to_owned();
         drop(self);
         // If a crash leaves no log, that counts as damage.
         replace_dir(&dir, &dir.with_extension(NEW), &dir.with_extension(OLD))?;

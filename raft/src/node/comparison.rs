@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::readmission::accept_loss;
 use crate::apply::Raft;
 use crate::config::Metrics;
-use crate::digest::{Digests, Verdict};
+use crate::digest::{DigestComparison, Digests};
 use crate::error::Divergence;
 use crate::log::LogStore;
 use crate::metrics::Watcher;
@@ -80,13 +80,13 @@ impl Comparer {
         if is_joint(members) || now.committed_membership_config != metrics.membership_config {
             return false;
         }
-        match Verdict::of(&digests, &members.voter_ids().collect()) {
-            Verdict::Odd(odd) => {
+        match DigestComparison::of(&digests, &members.voter_ids().collect()) {
+            DigestComparison::Odd(odd) => {
                 self.undecided.send_replace(Vec::new());
                 self.discard(&odd, links, &metrics).await;
                 odd.is_empty() && digests.len() == members.nodes().count()
             }
-            Verdict::Undecided(nodes) => {
+            DigestComparison::Undecided(nodes) => {
                 if !nodes.is_empty() && self.undecided.send_replace(nodes.clone()) != nodes {
                     tracing::error!(
                         ?nodes,

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::connection::{Connection, IDLE_TIMEOUT};
-use super::{Caution, Network};
+use super::{Network, VoteDelay};
 use crate::apply::Raft;
 use crate::config::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, heartbeat};
 use crate::digest::Digests;
@@ -57,7 +57,7 @@ impl Transport {
 }
 
 pub(crate) struct Handler {
-    pub(crate) caution: Arc<Caution>,
+    pub(crate) vote_delay: Arc<VoteDelay>,
     pub(crate) identity: Identity,
     pub(crate) raft: Raft,
     pub(crate) log: LogStore,
@@ -110,7 +110,7 @@ impl Handler {
         if let Call::Vote(request) | Call::PreVote(request) = &call
             && !request.leadership_transfer
             && let own = Watcher::of(&self.raft).now().last_log_index
-            && self.caution.refuses(request.last.map(|id| id.index), own)
+            && self.vote_delay.refuses(request.last.map(|id| id.index), own)
         {
             return Err(refusal(Reason::Unavailable, "this node has just started, and is behind"));
         }
@@ -206,7 +206,7 @@ impl Handler {
         }
         Ok(match self.raft.append_entries(request).await.map_err(closed)? {
             AppendEntriesResponse::Success => {
-                self.caution.end();
+                self.vote_delay.end();
                 Outcome::Done(Done {})
             }
             AppendEntriesResponse::PartialSuccess(matched) => {

@@ -7,8 +7,8 @@ use torus_metadata_core::Head;
 
 use super::inode_store::{INodeStore, LoadError, inode_block};
 use super::{ObjectRef, Root};
-use crate::moment::KeptLog;
 use crate::planted::{InjectedBug, is_planted};
+use crate::snapshot_position::KeptLog;
 use crate::table::{Listed, blocks_of_part};
 
 /// Parts that are read at the same time.

@@ -12,9 +12,9 @@ use crate::cluster::Cluster;
 use crate::format::may_be_compressed;
 use crate::forwarding::{Manifest, marked, target, unmarked};
 use crate::map::SharedMap;
-use crate::moment::Moment;
 use crate::planted::{InjectedBug, is_planted};
 use crate::record::PAGE;
+use crate::snapshot_position::SnapshotPosition;
 use crate::table::BlockTable;
 
 /// A map that has every needed page of the blocks between the snapshot before it and itself.
@@ -23,8 +23,8 @@ pub(super) struct Owner<'a> {
     /// `None` for the head of a closed volume.
     pub(super) snapshot: Option<&'a Snapshot>,
     pub(super) head: &'a Head,
-    pub(super) moment: Moment,
-    former: Option<Moment>,
+    pub(super) moment: SnapshotPosition,
+    former: Option<SnapshotPosition>,
 }
 
 /// The maps of one volume in which the last survey found too little garbage.
@@ -38,7 +38,7 @@ type Surveyed = (INodeRef, Option<SnapshotId>, bool);
 pub(super) fn owners(volume: &Volume) -> Vec<Owner<'_>> {
     let (mut owners, mut former) = (Vec::new(), None);
     for snapshot in &volume.snapshots {
-        let moment = Moment::of(volume.id, snapshot);
+        let moment = SnapshotPosition::of(volume.id, snapshot);
         if moment.continues_in(volume.lineage) {
             owners.push(Owner { snapshot: Some(snapshot), head: &snapshot.head, moment, former });
         }
@@ -48,7 +48,7 @@ pub(super) fn owners(volume: &Volume) -> Vec<Owner<'_>> {
     let of_head = |head| Owner {
         snapshot: None,
         head,
-        moment: Moment::new(volume.id, next, head, volume.lineage),
+        moment: SnapshotPosition::new(volume.id, next, head, volume.lineage),
         former,
     };
     owners.extend(volume.closed_head().map(of_head));

@@ -8,8 +8,8 @@ use torus_metadata_core::{Command, Feed, Volume};
 
 use crate::Error;
 use crate::cluster::Cluster;
-use crate::moment::is_before;
 use crate::retry::RETRY_DELAY;
+use crate::snapshot_position::is_before;
 
 /// A reader that waits for a block asks for it again after this many attempts.
 const WAITS_PER_REQUEST: u32 = 32;

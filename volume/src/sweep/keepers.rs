@@ -9,11 +9,11 @@ use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, VolumeId};
 use torus_metadata_core::SnapshotId;
 
 use crate::forwarding::marked;
-use crate::moment::Moment;
+use crate::snapshot_position::SnapshotPosition;
 
 /// The positions of the snapshots whose tables decide whether these blocks are needed.
 pub(super) fn keepers(
-    snapshots: &[Moment],
+    snapshots: &[SnapshotPosition],
     blocks: impl Iterator<Item = BlockRef>,
 ) -> BTreeSet<usize> {
     let mut found: BTreeSet<_> =
@@ -26,7 +26,7 @@ pub(super) fn keepers(
 
 /// The blocks that a sweep examines, apart from those of forwardings. Each entry is a range between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Scope(Vec<(Option<Moment>, Option<Moment>)>);
+pub(crate) struct Scope(Vec<(Option<SnapshotPosition>, Option<SnapshotPosition>)>);
 
 impl Scope {
     pub(crate) fn all() -> Self {
@@ -36,7 +36,7 @@ impl Scope {
     /// The blocks that these deleted snapshots may have kept. `lineage` is that of the head.
     pub(crate) fn of_deleted(
         deleted: &BTreeSet<SnapshotId>,
-        snapshots: &[Moment],
+        snapshots: &[SnapshotPosition],
         lineage: u64,
     ) -> Self {
         let around = |id: &SnapshotId| {
@@ -74,7 +74,7 @@ impl Scope {
             });
             match last {
                 None => ranges.push((from, end)),
-                Some(Moment { position, inode, .. }) => {
+                Some(SnapshotPosition { position, inode, .. }) => {
                     let to = if is_data {
                         name(position.inode, position.block.0)
                     } else {
@@ -108,11 +108,11 @@ mod tests {
     }
 
     /// Snapshot N has the blocks below 10 × N.
-    fn snapshots(ids_and_lineages: &[(u64, u64)]) -> Vec<Moment> {
+    fn snapshots(ids_and_lineages: &[(u64, u64)]) -> Vec<SnapshotPosition> {
         let moment = |&(id, lineage): &(u64, u64)| {
             let position =
                 LogPosition { inode: INodeIndex(1), block: BlockIndex(10 * id), offset: 0 };
-            Moment { id: SnapshotId(id), position, inode: INodeIndex(1 + id), lineage }
+            SnapshotPosition { id: SnapshotId(id), position, inode: INodeIndex(1 + id), lineage }
         };
         ids_and_lineages.iter().map(moment).collect()
     }

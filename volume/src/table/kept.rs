@@ -1,7 +1,7 @@
 //! The blocks that stay in a table without live pages, because a history keeps them.
 
 use super::BlockTable;
-use crate::moment::KeptLog;
+use crate::snapshot_position::KeptLog;
 
 /// Parts that one search looks at. It takes about a millisecond.
 const PARTS_PER_SEARCH: u32 = 64;

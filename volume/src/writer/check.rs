@@ -6,7 +6,7 @@ use torus_blockstore::{BlockKind, BlockRef};
 use torus_metadata_core::Head;
 
 use super::Writer;
-use crate::moment::{KeptLog, is_before};
+use crate::snapshot_position::{KeptLog, is_before};
 
 impl Writer {
     /// Runs after every event.

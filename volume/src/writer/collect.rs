@@ -23,9 +23,9 @@ use super::space::FreeSpace;
 use crate::compression::Frames;
 use crate::extent::StoredRun;
 use crate::garbage::{GarbageLimit, Survey, has_excess_garbage, spare_garbage};
-use crate::moment::Moment;
 use crate::read::read_whole;
 use crate::record::ExtentKind;
+use crate::snapshot_position::SnapshotPosition;
 use crate::status::Status;
 use crate::table::MERGED_AT_ONCE;
 
@@ -44,7 +44,7 @@ const REST_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy)]
 pub(super) struct Inputs {
     /// The newest snapshot. Any block before it may be needed.
-    pub(super) pinned: Option<Moment>,
+    pub(super) pinned: Option<SnapshotPosition>,
     /// The number of blocks whose space the peers are about to report as free.
     pub(super) pending_blocks: u64,
     /// Whether a history keeps the log, so that copies would free nothing.
@@ -82,7 +82,7 @@ pub(super) struct Collector {
     /// Whether peers compact the blocks of snapshots. To copy them here would store them twice, and look like a change.
     leaves_pinned: bool,
     /// Set if the writer does that itself, and a snapshot is rotated: the newest one that is not rotated.
-    lasting: Option<Option<Moment>>,
+    lasting: Option<Option<SnapshotPosition>>,
 }
 
 impl Collector {
@@ -118,7 +118,7 @@ impl Collector {
             .snapshots
             .iter()
             .rfind(|it| !it.is_rotated())
-            .map(|it| Moment::of(volume.id, it));
+            .map(|it| SnapshotPosition::of(volume.id, it));
         self.lasting = (!self.leaves_pinned && volume.snapshots.iter().any(Snapshot::is_rotated))
             .then_some(lasting);
     }

@@ -11,8 +11,8 @@ use super::event::{Event, EventKind};
 use crate::Error;
 use crate::log::Timekeeper;
 use crate::map::Map;
-use crate::moment::KeptLog;
 use crate::request::{NewSnapshot, Requester};
+use crate::snapshot_position::KeptLog;
 
 #[derive(Default)]
 pub(super) struct HistoryState {

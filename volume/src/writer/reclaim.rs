@@ -22,10 +22,10 @@ use crate::Error;
 use crate::block_bits::BlockBits;
 use crate::checkpoint::{Dead, blocks_of_inode};
 use crate::forwarding::unmarked;
-use crate::moment::{KeptLog, Moment};
 use crate::planted::{InjectedBug, is_planted};
 use crate::read::ReadGuard;
 use crate::request::Reply;
+use crate::snapshot_position::{KeptLog, SnapshotPosition};
 use crate::sweep::{DELETED_AT_ONCE, Kept, Scope, Sweep, Swept, open_from};
 
 /// Delay before a sweep is repeated that failed or missed peers, in ticks (fifteen seconds).
@@ -57,7 +57,7 @@ pub(super) struct Reclaimer {
     /// Compactions from this ID on may not have ended.
     open_from: INodeIndex,
     /// With their checkpoints.
-    snapshots: BTreeMap<SnapshotId, (Moment, INodeRef)>,
+    snapshots: BTreeMap<SnapshotId, (SnapshotPosition, INodeRef)>,
     /// The one of them that keeps only its map. No such snapshot is taken while the volume is open.
     map: Option<SnapshotId>,
     /// What former sweeps have found, and the log that was kept then.
@@ -194,8 +194,10 @@ impl Reclaimer {
 
     /// A snapshot of this head was taken.
     pub(super) fn pin(&mut self, id: SnapshotId, head: &Head) {
-        self.snapshots
-            .insert(id, (Moment::new(self.volume, id, head, self.lineage), head.inode_ref()));
+        self.snapshots.insert(
+            id,
+            (SnapshotPosition::new(self.volume, id, head, self.lineage), head.inode_ref()),
+        );
     }
 
     /// Only this writer takes snapshots; other clients delete them. So a snapshot that the metadata
@@ -238,7 +240,7 @@ impl Reclaimer {
     }
 
     /// The newest snapshot. Any block before it may be needed.
-    pub(super) fn pinned(&self) -> Option<Moment> {
+    pub(super) fn pinned(&self) -> Option<SnapshotPosition> {
         self.snapshots.last_key_value().map(|(_, (moment, _))| *moment)
     }
 
@@ -403,8 +405,13 @@ impl Reclaimer {
     }
 }
 
-fn snapshots_of(volume: &Metadata) -> impl Iterator<Item = (SnapshotId, (Moment, INodeRef))> {
-    volume.snapshots.iter().map(|it| (it.id, (Moment::of(volume.id, it), it.head.inode_ref())))
+fn snapshots_of(
+    volume: &Metadata,
+) -> impl Iterator<Item = (SnapshotId, (SnapshotPosition, INodeRef))> {
+    volume
+        .snapshots
+        .iter()
+        .map(|it| (it.id, (SnapshotPosition::of(volume.id, it), it.head.inode_ref())))
 }
 
 #[cfg(test)]

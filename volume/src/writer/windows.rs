@@ -19,7 +19,7 @@
 //!
 //! - when the ring has changed: a peer that has left it would get blocks, and could not be removed,
 //! - when peers have returned: otherwise new blocks would be misplaced, and the loss of the others could make the end
-//!   of the log unreadable, although a healthy peer is there ([`Returns`] limits how often),
+//!   of the log unreadable, although a healthy peer is there ([`RejoinBackoff`] limits how often),
 //! - when a peer of the open block is down, or was restarted and may have lost the end of the block.
 //!
 //! Without an open block, it checks that the peers still have its last checkpoint.
@@ -35,7 +35,7 @@ use super::context::Context;
 use super::event::{Event, EventKind};
 use crate::cluster::WindowPlan;
 use crate::log::{BlockContent, WindowBlocks};
-use crate::reach::{Reach, Returns};
+use crate::reach::{Reach, RejoinBackoff};
 use crate::request::Reply;
 
 /// The closed blocks of the log, and the window in which it continues.
@@ -54,7 +54,7 @@ pub(super) struct Windows {
     end: BlockIndex,
     /// The reach that all windows since the last move have in common.
     reach: Reach,
-    returns: Returns,
+    rejoins: RejoinBackoff,
     next: Next,
     /// A check waits until the log can move, not for the next tick, as each one may begin a checkpoint.
     is_check_due: bool,
@@ -77,7 +77,7 @@ impl Windows {
         Self {
             end: first.end(),
             reach: first.reach.clone(),
-            returns: Returns::default(),
+            rejoins: RejoinBackoff::default(),
             next: Next::None,
             is_check_due: false,
         }
@@ -185,7 +185,7 @@ impl Windows {
 
     /// Peers have returned. Leaves the window for one with them, unless the log has just moved for them.
     pub(super) fn widen(&mut self, cx: &mut Context, head: &Head, wider: &Reach) {
-        if self.returns.admit(&self.reach, wider, Instant::now()) {
+        if self.rejoins.admit(&self.reach, wider, Instant::now()) {
             tracing::info!(volume = %cx.volume(), "peers have returned; using them again");
             self.leave(cx, head, BTreeSet::new());
         }

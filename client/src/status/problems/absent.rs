@@ -1,6 +1,6 @@
 //! Daemons that do not work. If that holds for all of a host or a machine, it is one problem.
 
-use torus_health::{Cause, Verdict};
+use torus_health::{Cause, VolumeHealth};
 use torus_metadata::{Healing, Obstacle, Presence, Volume, deciding_layouts, obstacle};
 
 use super::group::daemon;
@@ -37,7 +37,7 @@ pub(super) fn of_members(group: &Group) -> Vec<Problem> {
 pub(super) fn of_peers(
     group: &Group,
     store: &Store,
-    verdicts: &[(&Volume, Verdict)],
+    verdicts: &[(&Volume, VolumeHealth)],
 ) -> Vec<Problem> {
     let seen = store.peers.peers.iter().map(|row| Seen {
         daemon: row.daemon.clone(),
@@ -51,7 +51,7 @@ pub(super) fn of_peers(
 fn of_all(
     group: &Group,
     store: Option<&Store>,
-    verdicts: &[(&Volume, Verdict)],
+    verdicts: &[(&Volume, VolumeHealth)],
     all: &[Seen<'_>],
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -134,7 +134,7 @@ fn of_member(
 }
 
 /// Whether the peers that are up are known to lack data, which an absent one may have.
-fn needs_absent_peers(store: &Store, verdicts: &[(&Volume, Verdict)]) -> bool {
+fn needs_absent_peers(store: &Store, verdicts: &[(&Volume, VolumeHealth)]) -> bool {
     let mut causes = verdicts.iter().flat_map(|(_, verdict)| &verdict.causes);
     let Metadata { peers, volumes, .. } = &store.metadata;
     let mut up = peers.iter().filter(|peer| matches!(peer.presence, Presence::Present(_)));

@@ -1,6 +1,6 @@
 //! Volumes whose last writes have too few copies.
 
-use torus_health::Verdict;
+use torus_health::VolumeHealth;
 use torus_metadata::{Peer, Volume};
 
 use super::classes::names;
@@ -12,7 +12,7 @@ use crate::status::overview::Store;
 
 pub(super) fn of_logs<'a>(
     store: &'a Store,
-    verdicts: &[(&'a Volume, Verdict)],
+    verdicts: &[(&'a Volume, VolumeHealth)],
 ) -> impl Iterator<Item = Problem> + use<'a> {
     let peers = &store.metadata.peers;
     let mut exposed = exposed_among(verdicts);

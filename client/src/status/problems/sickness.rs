@@ -1,8 +1,8 @@
 //! Disks and links that work, but badly.
 
 use torus_blockstore::Complaint;
-use torus_health::{Ailment, BadPaths, SlowDisk};
-use torus_metadata::{Passage, Peer, Volume};
+use torus_health::{BadPaths, DiskFault, SlowDisk};
+use torus_metadata::{LinkState, Peer, Volume};
 
 use super::classes::names;
 use super::{Problem, ProblemCode};
@@ -17,7 +17,7 @@ pub(super) fn of_sickness(store: &Store) -> Vec<Problem> {
     of_peers.chain(found.paths.iter().filter_map(of_paths)).collect()
 }
 
-fn of_peer(store: &Store, peer: &Peer, ailment: &Ailment) -> Problem {
+fn of_peer(store: &Store, peer: &Peer, fault: &DiskFault) -> Problem {
     let daemon = Daemon::from(peer);
     let slow = |what, SlowDisk { micros, usual_micros }| {
         let (ms, usual) = (micros / 1000, usual_micros.div_ceil(1000));
@@ -26,14 +26,14 @@ fn of_peer(store: &Store, peer: &Peer, ailment: &Ailment) -> Problem {
              it, and replace it if it is failing"
         ))
     };
-    let problem = match ailment {
-        Ailment::SlowSyncs(disk) => slow("flush", *disk),
-        Ailment::SlowReads(disk) => slow("read", *disk),
-        Ailment::Busy => ProblemCode::DiskBusy.problem(format!(
+    let problem = match fault {
+        DiskFault::SlowSyncs(disk) => slow("flush", *disk),
+        DiskFault::SlowReads(disk) => slow("read", *disk),
+        DiskFault::Busy => ProblemCode::DiskBusy.problem(format!(
             "the disk of peer {daemon} is much busier than others or was slow just now, so clients \
              avoid it: if this persists, find the busy volume with 'torusctl top', and limit it"
         )),
-        Ailment::Shunned(complaint, volumes) => {
+        DiskFault::Shunned(complaint, volumes) => {
             let volumes = store.metadata.volumes.iter().filter(|it| volumes.contains(&it.id));
             let names = names(volumes.clone());
             let problem = match complaint {
@@ -58,23 +58,23 @@ fn of_peer(store: &Store, peer: &Peer, ailment: &Ailment) -> Problem {
 
 pub fn of_paths(paths @ BadPaths { host, others, worst }: &BadPaths) -> Option<Problem> {
     let (code, fault, task) = match worst.passage {
-        Passage::Clear => return None,
-        Passage::Lossy => (
+        LinkState::Clear => return None,
+        LinkState::Lossy => (
             ProblemCode::NetworkSlow,
             format!("loses {:.1}% of its packets", f64::from(worst.loss_permille) / 10.0),
             "check the cables and the switch ports",
         ),
-        Passage::Narrow => (
+        LinkState::Narrow => (
             ProblemCode::PacketsTooLarge,
             format!("drops full-sized packets, and passes those of {} bytes", worst.packet_bytes),
             "set the same MTU on all hosts and switch ports",
         ),
-        Passage::Flapping => (
+        LinkState::Flapping => (
             ProblemCode::PeerFlapping,
             "keeps failing and returning".to_owned(),
             "check the cables and the switch ports",
         ),
-        Passage::Down => (
+        LinkState::Down => (
             ProblemCode::PathDown,
             "is down, although the hosts are running".to_owned(),
             "check the routes and the firewalls",

@@ -1,6 +1,6 @@
 //! Problems of the peers as stores of blocks, of the ring and of the volumes.
 
-use torus_health::Verdict;
+use torus_health::VolumeHealth;
 use torus_metadata::Volume;
 
 use super::logs::of_logs;
@@ -18,7 +18,7 @@ use crate::volumes::lineage::is_leftover;
 pub(super) fn of_store(
     group: &Group,
     store: &Store,
-    verdicts: &[(&Volume, Verdict)],
+    verdicts: &[(&Volume, VolumeHealth)],
 ) -> Vec<Problem> {
     let mut problems: Vec<Problem> = of_ring(store).into_iter().collect();
     problems.extend(absent::of_peers(group, store, verdicts));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::Spread;
-use torus_health::{Cause, Shortage, Verdict};
+use torus_health::{Cause, Shortage, VolumeHealth};
 use torus_metadata::{FeatureLevel, Gap, Loss, Volume, VolumeState};
 
 use super::classes::names;
@@ -19,7 +19,7 @@ use crate::text::{count, of_class, on_host, some_names};
 /// So many damaged volumes are a problem each. All others are one.
 const LOSSES_MAX: usize = 20;
 
-type Judged<'a> = (&'a Volume, Verdict);
+type Judged<'a> = (&'a Volume, VolumeHealth);
 
 pub(super) fn of_volumes(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem> {
     let mut groups: BTreeMap<_, (&Cause, Vec<&Judged<'_>>)> = BTreeMap::new();
@@ -59,7 +59,7 @@ pub(super) fn of_volumes(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem>
 }
 
 /// The causes that need their own remedies: a lack of space, and the worst of the others.
-fn reported<'a>(store: &Store, verdict: &'a Verdict) -> Vec<(ProblemCode, &'a Cause)> {
+fn reported<'a>(store: &Store, verdict: &'a VolumeHealth) -> Vec<(ProblemCode, &'a Cause)> {
     let (own, others): (Vec<_>, Vec<_>) = verdict
         .causes
         .iter()
@@ -73,7 +73,7 @@ fn reported<'a>(store: &Store, verdict: &'a Verdict) -> Vec<(ProblemCode, &'a Ca
 }
 
 /// `None` if another problem says it, and what to do.
-fn code(store: &Store, cause: &Cause, verdict: &Verdict) -> Option<ProblemCode> {
+fn code(store: &Store, cause: &Cause, verdict: &VolumeHealth) -> Option<ProblemCode> {
     let Metadata { ring, level, .. } = &store.metadata;
     Some(match cause {
         Cause::Gap(Gap::Pieces) if are_all_up(store) => ProblemCode::PiecesMissing,

@@ -12,7 +12,7 @@ use crate::observer::Observer;
 use crate::status::group::Group;
 
 /// When a command first asks about the worker that it waits for, and how often after that.
-const PATIENCE: Duration = Duration::from_secs(3);
+const WARNING_DELAY: Duration = Duration::from_secs(3);
 const REMINDER: Duration = Duration::from_secs(60);
 
 /// Awaits something that the worker with this name must do, and warns meanwhile if it is paused or keeps failing.
@@ -23,7 +23,7 @@ pub(crate) async fn await_worker<T>(
     done: impl Future<Output = T>,
 ) -> T {
     let warn = async {
-        sleep(PATIENCE).await;
+        sleep(WARNING_DELAY).await;
         loop {
             // If the cluster does not answer, `done` reports that.
             let problems = Group::read(cluster).await.map(|group| of_workers(&group));

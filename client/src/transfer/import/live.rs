@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use torus_backup::Order;
+use torus_backup::BackupRequest;
 
 use super::kind::Kind;
 use super::size_of;
@@ -49,7 +49,7 @@ pub async fn run(
         // An older daemon would ignore it.
         cluster.require(torus_metadata::FeatureLevel::COMPRESSION).await?;
     }
-    let image = cluster.order(Order::Probe(url.to_owned())).await?;
+    let image = cluster.order(BackupRequest::Probe(url.to_owned())).await?;
     match Kind::of_head(&image.first_page).filter(|_| format.is_none()) {
         None => {}
         Some(Kind::Disk(format)) => {
@@ -70,7 +70,7 @@ pub async fn run(
     let size = size_of(Some(image.bytes), arguments.size).map_err(Failure::usage)?;
     let size = arguments.checked_size(size.unwrap_or(Bytes(image.bytes)))?;
     observer.found_size(size);
-    let order = Order::Import {
+    let order = BackupRequest::Import {
         url: url.to_owned(),
         name: name.clone(),
         size,

@@ -28,7 +28,7 @@ pub(super) fn add(metrics: &mut Metrics, storage: &Storage, member: Option<&Obse
 
     let server = storage.server();
     metrics
-        .one(server.as_ref().map(|it| *it.keeper().counters()))
+        .one(server.as_ref().map(|it| *it.service().counters()))
         .add("storage_write_duration_seconds", "Time of writes to the store", |it| it.writes)
         .add("storage_sync_duration_seconds", "Time of its syncs", |it| it.syncs)
         .add("storage_errors_total", "Requests and syncs that the disk failed", |it| it.errors)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use torus_backup::Row;
 use torus_client::cluster::wait_for;
-use torus_client::notify::ledger::News;
+use torus_client::notify::delivery::News;
 use torus_client::notify::{Receiver, Relay};
 use torus_client::status::problems::Severity;
 use torus_client::status::state::State;

@@ -13,7 +13,7 @@ use torus_client::status::causes::reason;
 use torus_client::status::load::Load;
 use torus_client::status::overview::Store;
 use torus_client::status::slowness;
-use torus_client::status::volumes::Verdict;
+use torus_client::status::volumes::VolumeHealth;
 use torus_client::volumes::settings;
 use torus_metadata::{Activity, Volume};
 
@@ -102,7 +102,7 @@ pub(super) fn load(
 
 impl<'a> VolumeRow<'a> {
     pub(super) fn new(
-        (volume, verdict): &(&'a Volume, Verdict),
+        (volume, verdict): &(&'a Volume, VolumeHealth),
         store: &Store,
         activity: &Activity,
     ) -> Self {

@@ -6,10 +6,10 @@ use torus_blockstore::Seal;
 
 use crate::Request;
 use crate::erasure::cut;
-use crate::keeper::REPAIR_EPOCH;
 use crate::parts::{Part, assemble, fetch_piece};
 use crate::rebalance::context::Context;
 use crate::rebalance::push::{Urgency, deliver, still_fits};
+use crate::service::REPAIR_EPOCH;
 
 /// The bytes of each of `wanted`: copies, or pieces of one code. `None` if the intact `sources` are too few.
 pub(in crate::rebalance) async fn contents(
@@ -32,7 +32,7 @@ pub(in crate::rebalance) async fn contents(
     }
     let content = assemble(peers, sources, seal).await.ok()?;
     let all = context
-        .run_blocking(move |keeper| cut(code, &content, keeper.store().geometry().block_size))
+        .run_blocking(move |service| cut(code, &content, service.store().geometry().block_size))
         .await?;
     let Some(all) = all else {
         tracing::error!(%code, "the parity of a block does not match its data; check the memory of this host");
@@ -57,7 +57,7 @@ pub(in crate::rebalance) fn put(part: Part, seal: Seal, data: Bytes, urgency: Ur
 impl super::plan::StewardJob {
     /// Makes the parts. Returns the future that delivers them and says whether all were stored.
     pub(super) async fn make_parts(&self, context: &Context) -> Option<impl Future<Output = bool>> {
-        let block_size = context.keeper.usage().geometry.block_size;
+        let block_size = context.service.usage().geometry.block_size;
         let fits = |part: &Part| still_fits(&*context.peers, part.peer, self.urgency, block_size);
         if join_all(self.make.iter().map(fits)).await.contains(&false) {
             return None;
@@ -67,7 +67,7 @@ impl super::plan::StewardJob {
             self.sources
                 .iter()
                 .filter(|part| part.peer == context.this_peer)
-                .for_each(|part| context.keeper.suspect(part.name));
+                .for_each(|part| context.service.suspect(part.name));
             return None;
         };
         let send = |(part, data): (Part, Bytes)| {

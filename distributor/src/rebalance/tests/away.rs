@@ -17,7 +17,7 @@ async fn a_peer_that_is_away_keeps_its_copies_for_its_return() {
     };
     set_away(true).await;
     let moved = || -> u64 {
-        cluster.nodes.iter().map(|node| node.server.keeper().progress().blocks_moved).sum()
+        cluster.nodes.iter().map(|node| node.server.service().progress().blocks_moved).sum()
     };
     // The others get its blocks, and it drops none although all copies are in place.
     let others_have_all = || {
@@ -32,7 +32,7 @@ async fn a_peer_that_is_away_keeps_its_copies_for_its_return() {
     daemons[2].rebalancer.trigger();
     let is_idle = || {
         cluster.nodes.iter().all(|node| {
-            let progress = *node.server.keeper().progress();
+            let progress = *node.server.service().progress();
             (progress.unchecked_blocks, progress.blocks_to_move) == (0, 0)
         })
     };

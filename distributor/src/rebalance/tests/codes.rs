@@ -115,13 +115,13 @@ async fn a_view_that_has_missed_the_end_of_a_restore_releases_no_copy_of_the_log
     let daemons: Vec<_> =
         cluster.nodes.iter().map(|node| start_with_view(&cluster, node, view.clone())).collect();
 
-    let keepers = || cluster.nodes.iter().map(|node| node.server.keeper());
+    let services = || cluster.nodes.iter().map(|node| node.server.service());
     eventually("the block is coded", || {
-        keepers().map(|keeper| keeper.progress().blocks_moved).sum::<u64>() >= 6
+        services().map(|service| service.progress().blocks_moved).sum::<u64>() >= 6
     })
     .await;
     eventually("the passes have ended", || {
-        keepers().all(|keeper| keeper.progress().unchecked_blocks == 0)
+        services().all(|service| service.progress().unchecked_blocks == 0)
     })
     .await;
     assert_eq!(holders(&cluster, 1)[&1].len(), 3);

@@ -1,7 +1,7 @@
 //! A peer never calls a count complete that a change has outdated.
 
 use super::*;
-use crate::Keeper;
+use crate::StoreService;
 
 /// Three peers with a copy of each block. The first one rebalances, and has counted five blocks.
 async fn start() -> (Cluster, Daemon) {
@@ -9,14 +9,14 @@ async fn start() -> (Cluster, Daemon) {
     cluster.create_volume(1, None).await;
     store_blocks(&cluster, 5).await;
     let daemon = start_daemon(&cluster, &cluster.nodes[0]);
-    let keeper = cluster.nodes[0].server.keeper();
-    let is_counted = || keeper.progress().redundancy.blocks[2] > 0 && is_settled(keeper);
+    let service = cluster.nodes[0].server.service();
+    let is_counted = || service.progress().redundancy.blocks[2] > 0 && is_settled(service);
     eventually("the blocks are counted", is_counted).await;
     (cluster, daemon)
 }
 
-fn is_settled(keeper: &Keeper) -> bool {
-    let status = *keeper.progress();
+fn is_settled(service: &StoreService) -> bool {
+    let status = *service.progress();
     (status.unchecked_blocks, status.blocks_to_move, status.redundancy.incomplete) == (0, 0, 0)
 }
 
@@ -28,19 +28,19 @@ async fn blocks_of_a_log_without_a_peer_are_not_called_complete() {
         cluster.pool.put(peers, block(index), Epoch(1), content(index)).await.unwrap();
     }
     let _second = start_daemon(&cluster, &cluster.nodes[1]);
-    let keeper = cluster.nodes[0].server.keeper();
+    let service = cluster.nodes[0].server.service();
     open_window(&cluster, 2, &[peer(3)]).await;
-    eventually("all blocks are unchecked", || keeper.progress().unchecked_blocks == 20).await;
+    eventually("all blocks are unchecked", || service.progress().unchecked_blocks == 20).await;
     wait_until_balanced(&cluster, 20).await;
-    eventually("they are counted again", || is_settled(keeper)).await;
+    eventually("they are counted again", || is_settled(service)).await;
 }
 
 #[tokio::test]
 async fn blocks_are_unchecked_as_soon_as_a_peer_is_down() {
     let (mut cluster, _daemon) = start().await;
     cluster.nodes[2].kill().await;
-    let keeper = cluster.nodes[0].server.keeper();
-    eventually("all blocks are unchecked", || keeper.progress().unchecked_blocks == 5).await;
+    let service = cluster.nodes[0].server.service();
+    eventually("all blocks are unchecked", || service.progress().unchecked_blocks == 5).await;
 }
 
 #[tokio::test]
@@ -55,8 +55,8 @@ async fn the_end_of_a_log_is_nothing_to_move_after_a_restart() {
     cluster.nodes[0].restart().await;
     assert_eq!(cluster.nodes[0].store.state(block(6)), Some(BlockState::Unsettled));
     let _daemon = start_daemon(&cluster, &cluster.nodes[0]);
-    let keeper = cluster.nodes[0].server.keeper();
-    let is_counted = || keeper.progress().redundancy.blocks[2] > 0 && is_settled(keeper);
+    let service = cluster.nodes[0].server.service();
+    let is_counted = || service.progress().redundancy.blocks[2] > 0 && is_settled(service);
     eventually("the blocks are counted", is_counted).await;
 }
 
@@ -64,9 +64,9 @@ async fn the_end_of_a_log_is_nothing_to_move_after_a_restart() {
 async fn a_peer_that_goes_down_without_losing_a_session_is_followed_by_a_count() {
     let (mut cluster, _daemon) = start().await;
     cluster.nodes[2].kill().await;
-    let keeper = cluster.nodes[0].server.keeper();
+    let service = cluster.nodes[0].server.service();
     let is_counted = || {
-        let status = *keeper.progress();
+        let status = *service.progress();
         status.unchecked_blocks == 0 && status.redundancy.incomplete > 0
     };
     eventually("the blocks are counted without the peer", is_counted).await;
@@ -77,7 +77,7 @@ async fn a_count_holds_for_later_revisions_that_change_no_place() {
     let (cluster, _daemon) = start().await;
     let open = Command::OpenSession { owner: "test".to_owned(), ttl_ms: 60_000 };
     let revision = cluster.metadata.execute(open).await.unwrap().revision;
-    let keeper = cluster.nodes[0].server.keeper();
-    eventually("the count is confirmed", || keeper.progress().counted_revision >= Some(revision))
+    let service = cluster.nodes[0].server.service();
+    eventually("the count is confirmed", || service.progress().counted_revision >= Some(revision))
         .await;
 }

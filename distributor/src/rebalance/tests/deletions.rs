@@ -5,18 +5,18 @@ use tokio::time::{Instant, sleep};
 use torus_blockstore::{FenceTable, Geometry, Temp};
 
 use super::*;
-use crate::keeper::REPAIR_EPOCH;
-use crate::{Health, HealthMap, Keeper, PeerError, PeerFuture, StoreWork, Usage};
+use crate::service::REPAIR_EPOCH;
+use crate::{Health, HealthMap, PeerError, PeerFuture, StoreService, StoreWork, Usage};
 
 /// Three peers without a network.
 struct Direct {
-    keepers: BTreeMap<PeerId, Arc<Keeper>>,
+    services: BTreeMap<PeerId, Arc<StoreService>>,
     health: watch::Sender<HealthMap>,
 }
 
 impl Peers for Direct {
     fn request(&self, peer: PeerId, request: Request) -> PeerFuture {
-        let answer = self.keepers[&peer].execute(request).map(|(response, _)| response);
+        let answer = self.services[&peer].execute(request).map(|(response, _)| response);
         Box::pin(std::future::ready(answer.map_err(PeerError::Refused)))
     }
 
@@ -29,37 +29,37 @@ impl Peers for Direct {
     }
 
     fn usage(&self, peer: PeerId) -> Option<Usage> {
-        Some(self.keepers[&peer].usage())
+        Some(self.services[&peer].usage())
     }
 }
 
 /// The peers of block 1 in the order of the ring. Only the second rebalances. The third has deleted the block.
-async fn start() -> ([Arc<Keeper>; 3], Rebalancer) {
+async fn start() -> ([Arc<StoreService>; 3], Rebalancer) {
     let cluster = Cluster::start(3, 3, 3).await;
     cluster.create_volume(1, None).await;
     let order = cluster.ring().await.places(&block(1), &BTreeSet::new(), None);
-    let keepers = [(); 3].map(|()| {
+    let services = [(); 3].map(|()| {
         let store = Temp::new(Geometry { block_size: BLOCK_SIZE, capacity_blocks: 100 });
-        Arc::new(Keeper::new(Arc::new(store), Arc::new(FenceTable::in_memory())))
+        Arc::new(StoreService::new(Arc::new(store), Arc::new(FenceTable::in_memory())))
     });
-    keepers[2].drop_deleted(block(1)).unwrap();
+    services[2].drop_deleted(block(1)).unwrap();
     let health = order.iter().map(|peer| (*peer, Health::Up { since: Instant::now() }));
     let peers = Arc::new(Direct {
-        keepers: order.iter().copied().zip(keepers.clone()).collect(),
+        services: order.iter().copied().zip(services.clone()).collect(),
         health: watch::Sender::new(Arc::new(health.collect())),
     });
     let (metadata, view) = (cluster.metadata.clone(), cluster.view.clone());
     view.wait_for(|known| known.volume(volume(1), |_| ())).await;
     tokio::time::pause();
-    let (keeper, work) = (Arc::clone(&keepers[1]), StoreWork::InPlace);
-    (keepers, Rebalancer::start_over(order[1], keeper, peers, metadata, view, work, 0))
+    let (service, work) = (Arc::clone(&services[1]), StoreWork::InPlace);
+    (services, Rebalancer::start_over(order[1], service, peers, metadata, view, work, 0))
 }
 
 #[tokio::test]
 async fn the_second_holder_drops_its_copy_soon_after_the_first() {
     let ([first, second, _], _rebalancer) = start().await;
-    for keeper in [&first, &second] {
-        keeper.store().put(block(1), &content(1)).unwrap();
+    for service in [&first, &second] {
+        service.store().put(block(1), &content(1)).unwrap();
     }
     sleep(Duration::from_secs(1)).await;
     assert!(second.store().state(block(1)).is_some(), "it relies on the first");

@@ -97,7 +97,7 @@ async fn start(cluster: &Cluster, lack: Lack) -> (Arc<Counting>, Rebalancer) {
 async fn a_copy_that_arrives_during_a_pass_does_not_count_as_missing() {
     let cluster = hundred_blocks().await;
     let (peers, _rebalancer) = start(&cluster, Lack::LateCopy).await;
-    let incomplete = || cluster.nodes[0].server.keeper().progress().redundancy.incomplete;
+    let incomplete = || cluster.nodes[0].server.service().progress().redundancy.incomplete;
     eventually("it is counted again", || {
         peers.asked.load(Ordering::Relaxed) == 102 && incomplete() == 0
     })
@@ -111,7 +111,7 @@ async fn a_missing_seal_counts_only_when_the_writer_is_gone() {
     let is_open = |volume: &torus_metadata_core::Volume| (!volume.windows.is_empty()).then_some(());
     cluster.view.wait_for(|known| known.volume(volume(1), is_open).flatten()).await;
     let (_, _rebalancer) = start(&cluster, Lack::Seal).await;
-    let count = || cluster.nodes[0].server.keeper().progress().redundancy;
+    let count = || cluster.nodes[0].server.service().progress().redundancy;
     eventually("the blocks are counted", || count().blocks[1] > 0).await;
     assert_eq!(count().incomplete, 0);
     cluster.metadata.execute(Command::CloseSession(session)).await.unwrap();
@@ -143,7 +143,7 @@ async fn moves_that_wait_for_a_low_rate_go_on_when_it_is_raised() {
     set_ring(&cluster.metadata, 3, 1, [2]).await;
 
     eventually("the moves have begun", || {
-        cluster.nodes[0].server.keeper().progress().blocks_to_move == 20
+        cluster.nodes[0].server.service().progress().blocks_to_move == 20
     })
     .await;
     limit(None).await.unwrap();

@@ -13,7 +13,7 @@ use super::encode;
 use crate::fixtures::{self, round_trip};
 use crate::machine::backup::{Backup, BackupError, BackupInfo};
 use crate::machine::image::{Image, ImageError};
-use crate::machine::{Machine, Proposal, Tenure};
+use crate::machine::{LeaderToken, Machine, Proposal};
 use crate::model::refusal::REASONS;
 use crate::model::{
     Answer, Applied, Command, FeatureLevel, GroupMember, Head, Healing, LogPosition, NodeId,
@@ -63,10 +63,10 @@ fn golden_log_entries() {
         &Proposal::Command { request: request(1, 1), command, audit: None },
         expect!["820082825000000000000000000000000000000001018217820986090801038305060719012c"],
     );
-    check_golden(&Proposal::BeginTenure(Tenure(6), None), expect!["82018106"]);
-    check_golden(&Proposal::BeginTenure(Tenure(6), Some(7)), expect!["8201820607"]);
+    check_golden(&Proposal::BeginLeadership(LeaderToken(6), None), expect!["82018106"]);
+    check_golden(&Proposal::BeginLeadership(LeaderToken(6), Some(7)), expect!["8201820607"]);
     let sessions = vec![SessionId(1), SessionId(2)];
-    check_golden(&Proposal::Expire { tenure: Tenure(5), sessions }, expect!["82028205820102"]);
+    check_golden(&Proposal::Expire { token: LeaderToken(5), sessions }, expect!["82028205820102"]);
     check_golden(&Proposal::RaiseLevel(FeatureLevel(2), None), expect!["82038102"]);
     check_golden(&Proposal::RaiseLevel(FeatureLevel(10), Some(7)), expect!["8203820a07"]);
 }
@@ -224,7 +224,7 @@ fn example() -> Machine {
         let request = request(u128::from(index % 3), index);
         machine.apply(index, Proposal::Command { request, command, audit: None }).unwrap();
     }
-    machine.apply(30, Proposal::BeginTenure(Tenure(6), None)).unwrap();
+    machine.apply(30, Proposal::BeginLeadership(LeaderToken(6), None)).unwrap();
     let place = GroupMember { node: NodeId(1), address: "a:1".to_owned(), votes: true };
     machine.set_members(vec![place], true);
     machine
@@ -242,7 +242,7 @@ fn an_image_restores_everything_but_the_history() {
     let restored = minicbor::decode::<Image>(&bytes).unwrap().restore().unwrap();
     assert_eq!(restored.state, machine.state);
     assert_eq!(restored.responses, machine.responses);
-    assert_eq!(restored.tenure, machine.tenure);
+    assert_eq!(restored.token, machine.token);
     assert_eq!(restored.history.compacted(), machine.state.revision());
     assert_eq!(image(&restored), bytes);
 }

@@ -9,7 +9,7 @@ use minicbor::encode::write::Writer;
 use minicbor::{Decode, Encode};
 
 use crate::machine::dedupe::ResponseCache;
-use crate::machine::{Machine, Tenure};
+use crate::machine::{LeaderToken, Machine};
 use crate::model::FeatureLevel;
 use crate::state::State;
 
@@ -21,7 +21,7 @@ pub struct Image {
     #[n(1)]
     responses: ResponseCache,
     #[n(2)]
-    tenure: Tenure,
+    token: LeaderToken,
 }
 
 /// Why a state cannot be used.
@@ -41,7 +41,7 @@ impl Image {
         Self {
             state: machine.state.clone(),
             responses: machine.responses.clone(),
-            tenure: machine.tenure,
+            token: machine.token,
         }
     }
 
@@ -73,6 +73,6 @@ impl Image {
         self.state.names = names.collect();
         self.state.index_credentials();
         self.state.audit_size = self.state.audit.iter().map(|entry| entry.size()).sum();
-        Ok(Machine::restored(self.state, self.responses, self.tenure))
+        Ok(Machine::restored(self.state, self.responses, self.token))
     }
 }

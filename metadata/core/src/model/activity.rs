@@ -17,7 +17,7 @@ use torus_blockstore::{Complaint, PeerId, VolumeId};
 
 pub use self::counters::{Counters, Latency, Operation, Requests};
 pub use self::meter::{Meter, Stopwatch};
-pub use self::symptoms::{LastingComplaint, Passage, Path, Symptoms};
+pub use self::symptoms::{HealthReports, LastingComplaint, LinkState, Path};
 
 const MINUTE_MS: u64 = 60_000;
 /// Minutes of history.

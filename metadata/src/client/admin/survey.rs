@@ -83,7 +83,7 @@ impl AdminClient {
         let (mut answers, mut statuses) = (Vec::new(), Vec::new());
         let (mut round, mut denied) = (Round::default(), None);
         loop {
-            let next = match self.patience(&answers, &silent) {
+            let next = match self.time_limit(&answers, &silent) {
                 Patience::Full => asked.next().await,
                 Patience::Brief => timeout(STRANGER_TIMEOUT, asked.next()).await.unwrap_or(None),
                 Patience::Over if statuses.iter().any(GroupStatus::leads) => None,
@@ -134,7 +134,7 @@ impl AdminClient {
         }
     }
 
-    fn patience(&self, answers: &[Answer], silent: &BTreeSet<&str>) -> Patience {
+    fn time_limit(&self, answers: &[Answer], silent: &BTreeSet<&str>) -> Patience {
         let may_meet_strangers = |own: &Answer| {
             self.cluster().is_none() && silent.iter().any(|it| !own.members.contains(*it))
         };

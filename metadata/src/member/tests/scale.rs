@@ -61,7 +61,7 @@ async fn a_large_state_is_listed_saved_and_restored() {
     let daemon = Daemon::start_on(number, &address, dir, Vec::new()).await;
     assert_eq!(list(&daemon.client()).await, all);
     println!("serving again after {:?}", began.elapsed());
-    // The size only differs by the tenure and by what the restart wrote.
+    // The size only differs by the leader token and by what the restart wrote.
     assert!(daemon.snapshot().len() + 1000 > before.len());
     daemon.kill().await;
 }

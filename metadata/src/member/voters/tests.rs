@@ -11,7 +11,7 @@ fn choice(voters: &[u64], ready: &[u64]) -> VoterChoice {
         ready: set(ready),
         matched: BTreeMap::new(),
         voters_max: 5,
-        seats: Seats::default(),
+        domains: FailureDomains::default(),
         given_up: BTreeSet::new(),
     }
 }
@@ -48,7 +48,7 @@ fn placed(members: &str) -> VoterChoice {
         choice.given_up.extend(word.contains('!').then_some(node));
     }
     let members: Vec<_> = peers.iter().map(|(node, it)| (*node, &*it.address, Some(it))).collect();
-    VoterChoice { seats: Seats::new(&members), ..choice }
+    VoterChoice { domains: FailureDomains::new(&members), ..choice }
 }
 
 #[track_caller]

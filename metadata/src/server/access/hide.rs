@@ -45,10 +45,10 @@ pub(crate) fn hide_from_reply(caller: &Caller, reply: &mut Reply) {
         (Reply::Response(Ok(Applied { outcome: Outcome::Volume(volume), .. })), Some(user)) => {
             show(user, volume);
         }
-        (Reply::Symptoms(symptoms), Some(user)) => {
+        (Reply::HealthReports(symptoms), Some(user)) => {
             symptoms.complaints.retain(|it| sees(user, it.volume))
         }
-        (Reply::Activity(_) | Reply::Symptoms(_), None)
+        (Reply::Activity(_) | Reply::HealthReports(_), None)
         | (Reply::Response(_) | Reply::KeptAlive(_), _) => {}
     }
 }

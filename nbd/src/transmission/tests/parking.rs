@@ -12,7 +12,7 @@ async fn serve_and_park(
 ) -> Backlog {
     let shutdown = CancellationToken::new();
     let settings = Settings {
-        roaming: &Roaming::new(&crate::Helpers::default()),
+        migration: &ThreadMigration::new(&crate::Helpers::default()),
         shutdown: &shutdown,
         parks: true,
         budget: Budget::new(1 << 30),

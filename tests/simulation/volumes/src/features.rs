@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join};
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
-use torus_backup::{Order, Secret, StoreSettings};
+use torus_backup::{BackupRequest, Secret, StoreSettings};
 use torus_metadata::RingKind;
 use torus_simulation::{Chance, Isolation, Report, Simulation};
 
@@ -78,7 +78,7 @@ pub const FEATURES: Simulation<FeatureBug> = Simulation {
 const PAGES: usize = 64;
 const STORE: &str = "store";
 /// How long something may take, including the time with faults.
-const PATIENCE: Duration = Duration::from_secs(1200);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// A violation.
 type Checked<T = ()> = Result<T, String>;
@@ -143,7 +143,7 @@ async fn run(context: &Arc<Context>) -> Checked {
             lock_for_ms: has_months.then_some(calendar::LOCK_MS),
             ..StoreSettings::default()
         };
-        let add = Order::AddStore {
+        let add = BackupRequest::AddStore {
             name: STORE.to_owned(),
             settings,
             secret: Secret::default(),
@@ -195,7 +195,7 @@ async fn persist<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T, Stri
             sleep(Duration::from_secs(1)).await;
         }
     };
-    timeout(PATIENCE, attempts).await.map_err(|_| format!("{what} never ends: {last}"))
+    timeout(WAIT_TIMEOUT, attempts).await.map_err(|_| format!("{what} never ends: {last}"))
 }
 
 /// The line of an error, for `map_err`.

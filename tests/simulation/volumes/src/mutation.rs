@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use torus_blockstore::{
     Append, BlockRef, BlockState, DirLock, Disk, DiskFile, Epoch, FenceTable, Mapping, VolumeId,
 };
-use torus_distributor::{Keeper, Request};
+use torus_distributor::{Request, StoreService};
 use torus_metadata::Command;
 use torus_simulation::PlantedBug;
 
@@ -329,7 +329,7 @@ impl Context {
     /// Changes a request to a peer according to the injected bug.
     pub(crate) fn apply_mutation(
         &self,
-        keeper: &Keeper,
+        store_service: &StoreService,
         fences: &FenceTable,
         mut request: Request,
     ) -> Request {
@@ -343,11 +343,11 @@ impl Context {
             }
             (Request::Delete { blocks, .. }, Some(Mutation::PiecesUndeleted)) => {
                 blocks.retain(|block| {
-                    block.parts().skip(1).all(|name| keeper.store().state(name).is_none())
+                    block.parts().skip(1).all(|name| store_service.store().state(name).is_none())
                 })
             }
             (Request::Release { ring, .. }, Some(Mutation::ReleaseInAnyRing)) => {
-                *ring = keeper.ring()
+                *ring = store_service.ring()
             }
             _ => {}
         }

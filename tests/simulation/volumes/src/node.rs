@@ -21,7 +21,7 @@ use torus_blockstore::{
     SimDisk,
 };
 use torus_distributor::{
-    Attempt, Due, Keeper, PeerSession, Peers, Rebalancer, Refusal, Request, Response, Stall,
+    Attempt, Due, PeerSession, Peers, Rebalancer, Refusal, Request, Response, Stall, StoreService,
     StoreWork, Usage,
 };
 use torus_metadata::{MetadataService, Scope, View};
@@ -77,7 +77,7 @@ struct State {
 pub(crate) struct Incarnation {
     alive: AtomicBool,
     process: Arc<Process>,
-    keeper: Arc<Keeper>,
+    store_service: Arc<StoreService>,
     fences: Arc<FenceTable>,
     store: Arc<Mfile>,
     disk: SimDisk,
@@ -125,15 +125,15 @@ impl Incarnation {
 
     /// Whether it accepts connections.
     pub(crate) fn is_usable(&self) -> bool {
-        self.is_alive() && self.keeper.is_usable()
+        self.is_alive() && self.store_service.is_usable()
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        self.keeper.usage()
+        self.store_service.usage()
     }
 
-    pub(crate) fn keeper(&self) -> &Arc<Keeper> {
-        &self.keeper
+    pub(crate) fn service(&self) -> &Arc<StoreService> {
+        &self.store_service
     }
 
     pub(crate) fn store(&self) -> &Arc<Mfile> {
@@ -282,14 +282,14 @@ impl Node {
         };
         let dyn_store = Arc::clone(&store) as Arc<dyn BlockStore>;
         let fences = Arc::new(fences);
-        let keeper = Arc::new(Keeper::new(dyn_store, Arc::clone(&fences)));
-        keeper.hold_until_checked();
+        let store_service = Arc::new(StoreService::new(dyn_store, Arc::clone(&fences)));
+        store_service.hold_until_checked();
         let process = Process::new(self.host(), number);
         let (waiting, queue) = mpsc::unbounded_channel();
         let incarnation = Arc::new(Incarnation {
             alive: AtomicBool::new(true),
             process: Arc::clone(&process),
-            keeper: Arc::clone(&keeper),
+            store_service: Arc::clone(&store_service),
             fences,
             store,
             disk: state.disk.clone(),
@@ -306,7 +306,7 @@ impl Node {
         let view = View::new(self.metadata.endpoint(&process), Scope::All);
         let session = PeerSession::start_over(
             self.peer,
-            Arc::clone(&keeper),
+            Arc::clone(&store_service),
             Arc::clone(&metadata),
             Arc::clone(self).attempts(&incarnation),
         );
@@ -315,7 +315,7 @@ impl Node {
         )));
         let rebalancer = Rebalancer::start_over(
             self.peer,
-            keeper,
+            store_service,
             Arc::new(peers) as Arc<dyn Peers>,
             metadata,
             view,
@@ -360,7 +360,7 @@ impl Node {
                 node.context.hardware.use_disk(node.host(), attempt == Attempt::Read).await;
                 node.while_hung().await;
                 let Some(incarnation) = incarnation.upgrade() else { return pending().await };
-                let done = incarnation.keeper.attempt(attempt);
+                let done = incarnation.store_service.attempt(attempt);
                 if let Attempt::Stamp(stamp) = attempt {
                     lock(&node.state).stamp = stamp;
                 }
@@ -378,8 +378,8 @@ impl Node {
     /// Closes all connections when the disk is stalled, as a daemon does.
     async fn close_while_stalled(self: Arc<Self>, incarnation: Arc<Incarnation>) {
         loop {
-            incarnation.keeper.stalled().await;
-            self.context.trace.sometimes(match incarnation.keeper.stall() {
+            incarnation.store_service.stalled().await;
+            self.context.trace.sometimes(match incarnation.store_service.stall() {
                 Some(Stall::Unreadable) => "a node could read nothing",
                 _ => "a node gave up a hung disk",
             });
@@ -429,7 +429,7 @@ impl Node {
         if !incarnation.is_alive() {
             return;
         }
-        if !incarnation.keeper.is_usable() {
+        if !incarnation.store_service.is_usable() {
             return requester.answer(Err(Refusal::Disk));
         }
         let in_place = match &request {
@@ -476,7 +476,7 @@ impl Node {
         requester: Requester,
     ) {
         let request =
-            self.context.apply_mutation(&incarnation.keeper, &incarnation.fences, request);
+            self.context.apply_mutation(&incarnation.store_service, &incarnation.fences, request);
         let early = self.context.answers_early(&request);
         if self.context.trace.is_verbose() {
             self.print_request(&request);
@@ -490,7 +490,7 @@ impl Node {
         };
         let watched =
             matches!(request, Request::State(_) | Request::Release { .. }).then(|| request.clone());
-        let mut result = incarnation.keeper.execute(request);
+        let mut result = incarnation.store_service.execute(request);
         if let (Some(request), Ok((response, _))) = (watched, &result) {
             self.metadata.releases.executed(&self.context, self.peer, &request, response);
         }
@@ -524,7 +524,7 @@ impl Node {
 
     /// A daemon serves nobody after its store has failed.
     fn stop_if_failed(&self, incarnation: &Incarnation) {
-        if incarnation.keeper.failure().is_some() {
+        if incarnation.store_service.failure().is_some() {
             self.context.trace.sometimes("a store failed");
             self.stop(End::Kill);
         }
@@ -547,8 +547,8 @@ impl Node {
             if !incarnation.is_alive() {
                 return;
             }
-            let synced = incarnation.keeper.sync();
-            incarnation.keeper.record_sync(began.elapsed());
+            let synced = incarnation.store_service.sync();
+            incarnation.store_service.record_sync(began.elapsed());
             if incarnation.disk.is_off() {
                 return self.stop(End::Power);
             }

@@ -7,7 +7,7 @@ use torus_blockstore::{BlockIndex, BlockSpec, Epoch, INodeIndex, VolumeId};
 use torus_metadata_core::LogPosition;
 
 use super::*;
-use crate::moment::is_before;
+use crate::snapshot_position::is_before;
 
 fn volume() -> VolumeId {
     VolumeId::new(1).unwrap()

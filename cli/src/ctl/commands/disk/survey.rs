@@ -21,7 +21,7 @@ use self::boot::{Reference, Source};
 pub(super) use self::obstacle::Obstacle;
 use self::users::User;
 use self::verdict::Part;
-pub(super) use self::verdict::{Verdict, unfitness};
+pub(super) use self::verdict::{Usability, unfitness};
 use super::devices::{self, Device};
 use super::directory::{self, Content};
 use super::tenant::{Identity, Roster};
@@ -52,9 +52,9 @@ impl Survey {
     }
 
     /// Whether a device may be formatted. One that cannot be examined may not.
-    pub(super) fn examine(&self, device: &Device) -> Verdict {
+    pub(super) fn examine(&self, device: &Device) -> Usability {
         if let Some(obstacle) = self.present_use(device) {
-            return Verdict::Refused(obstacle);
+            return Usability::Refused(obstacle);
         }
         let decide = || {
             let mut parts = Vec::new();
@@ -65,7 +65,7 @@ impl Survey {
             let is_zero = begins_blank(&device.path)?;
             Ok(verdict::of(&parts, whole.as_ref(), is_zero, &self.references, &self.roster))
         };
-        decide().unwrap_or_else(|failure| Verdict::Refused(Obstacle::Unknown(failure)))
+        decide().unwrap_or_else(|failure| Usability::Refused(Obstacle::Unknown(failure)))
     }
 
     /// `None` unless the device is one of those. A copy of one that is mounted is not.

@@ -37,11 +37,11 @@ pub(super) struct Roster {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tenant {
     pub(super) identity: Identity,
-    standing: Standing,
+    affiliation: Affiliation,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Standing {
+enum Affiliation {
     Member(Daemon),
     /// A service of this host has the same peer in this directory.
     Copy(PathBuf),
@@ -110,33 +110,33 @@ impl Roster {
         let member = self.daemons.iter().find(|daemon| peer.is_some() && daemon.peer() == peer);
         let mut present = self.present.iter();
         let original = present.find(|(id, place)| Some(*id) == peer && Some(&**place) != dir);
-        let standing = match (member, original, cluster.zip(self.cluster)) {
-            (Some(_), Some((_, place)), _) => Standing::Copy(place.clone()),
-            (Some(daemon), None, _) => Standing::Member(daemon.clone()),
-            (None, _, Some((found, own))) if found != own => Standing::Foreign(found),
-            (None, _, Some(_)) if peer.is_some() => Standing::Former,
-            (None, _, _) => Standing::Unknown,
+        let affiliation = match (member, original, cluster.zip(self.cluster)) {
+            (Some(_), Some((_, place)), _) => Affiliation::Copy(place.clone()),
+            (Some(daemon), None, _) => Affiliation::Member(daemon.clone()),
+            (None, _, Some((found, own))) if found != own => Affiliation::Foreign(found),
+            (None, _, Some(_)) if peer.is_some() => Affiliation::Former,
+            (None, _, _) => Affiliation::Unknown,
         };
-        Tenant { identity, standing }
+        Tenant { identity, affiliation }
     }
 }
 
 impl Tenant {
     /// Whether it is certain that no cluster needs the data.
     pub(super) fn has_left(&self) -> bool {
-        self.standing == Standing::Former
+        self.affiliation == Affiliation::Former
     }
 
     /// What to do with the data. `erase` says how to erase it.
     pub(super) fn advice(&self, erase: &str) -> String {
-        match &self.standing {
-            Standing::Member(peer) => format!(
+        match &self.affiliation {
+            Affiliation::Member(peer) => format!(
                 "mount the disk in its place and start its service, or give the peer up with \
                  'torusctl peer remove {} --force' first",
                 peer.handle()
             ),
-            Standing::Copy(_) => format!("if this is the copy and nobody needs it, {erase}"),
-            Standing::Former | Standing::Foreign(_) | Standing::Unknown => {
+            Affiliation::Copy(_) => format!("if this is the copy and nobody needs it, {erase}"),
+            Affiliation::Former | Affiliation::Foreign(_) | Affiliation::Unknown => {
                 format!("if its cluster no longer needs it, {erase}")
             }
         }
@@ -146,14 +146,14 @@ impl Tenant {
 impl fmt::Display for Tenant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let peer = self.identity.peer.map_or("a peer".to_owned(), |id| format!("peer {}", id.0));
-        match &self.standing {
-            Standing::Member(daemon) => write!(f, "the data of peer {daemon} of this cluster"),
-            Standing::Copy(dir) => write!(f, "a copy of the disk in {}", dir.display()),
-            Standing::Former => write!(f, "the old data of {peer} of this cluster"),
-            Standing::Foreign(cluster) => {
+        match &self.affiliation {
+            Affiliation::Member(daemon) => write!(f, "the data of peer {daemon} of this cluster"),
+            Affiliation::Copy(dir) => write!(f, "a copy of the disk in {}", dir.display()),
+            Affiliation::Former => write!(f, "the old data of {peer} of this cluster"),
+            Affiliation::Foreign(cluster) => {
                 write!(f, "the data of {peer} of another Torus cluster, {cluster}")
             }
-            Standing::Unknown => write!(f, "the data of {peer} of a Torus cluster"),
+            Affiliation::Unknown => write!(f, "the data of {peer} of a Torus cluster"),
         }
     }
 }

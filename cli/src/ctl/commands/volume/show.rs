@@ -12,7 +12,7 @@ use torus_client::records::volumes::{ListedRecord, VolumeResult, all_listed, sho
 use torus_client::size::{self, Bytes};
 use torus_client::status::backups::BackupStatus;
 use torus_client::status::causes;
-use torus_client::status::volumes::Verdict;
+use torus_client::status::volumes::VolumeHealth;
 use torus_client::text::{count, may_fail};
 use torus_client::volumes::history::{covered_text, replay_text};
 use torus_client::volumes::lineage::{clones, is_leftover, parent};
@@ -53,7 +53,7 @@ pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Rep
 }
 
 fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
-    let row = |(volume, verdict): (&Volume, Verdict)| {
+    let row = |(volume, verdict): (&Volume, VolumeHealth)| {
         let [size, used] = [volume.size, metadata.used(volume)].map(|it| Bytes(it).to_string());
         vec![
             volume.name.clone(),
@@ -97,7 +97,7 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
 
     let has_clones = volumes.iter().any(|volume| volume.parent.is_some());
     let columns = settings::columns(volumes);
-    let row = |(volume, verdict): (&Volume, Verdict)| {
+    let row = |(volume, verdict): (&Volume, VolumeHealth)| {
         let mut cells = vec![
             volume.name.clone(),
             Bytes(volume.size).to_string(),

@@ -10,7 +10,7 @@ pub(super) const PATHS_VALID_MS: u64 = 20_000;
 
 /// The reports that are current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Symptoms {
+pub struct HealthReports {
     /// The paths, each with the peer that has probed it.
     #[n(0)]
     pub paths: Vec<(PeerId, Path)>,
@@ -24,7 +24,7 @@ pub struct Path {
     #[n(0)]
     pub to: PeerId,
     #[n(1)]
-    pub passage: Passage,
+    pub passage: LinkState,
     /// How long the path has been in this state.
     #[n(2)]
     pub lasting_ms: u64,
@@ -41,7 +41,7 @@ pub struct Path {
 /// The state of a network path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
-pub enum Passage {
+pub enum LinkState {
     #[n(0)]
     Clear,
     /// The path keeps losing packets, although it is not saturated.
@@ -73,17 +73,17 @@ pub struct LastingComplaint {
 
 impl Activity {
     /// The current symptoms. A peer that was down could not answer, so durations count only from its return.
-    pub fn symptoms(&self) -> Symptoms {
+    pub fn symptoms(&self) -> HealthReports {
         let age = |then_ms: u64| self.clock_ms.saturating_sub(then_ms);
         let present_ms = |peer| {
             let heard = self.attendance.get(&peer).filter(|(_, last)| age(*last) < SILENT_MS);
             heard.map_or(0, |(first, _)| age(*first))
         };
-        let mut symptoms = Symptoms::default();
+        let mut symptoms = HealthReports::default();
         for (from, (_, paths)) in self.paths.iter().filter(|(_, it)| age(it.0) < PATHS_VALID_MS) {
             symptoms.paths.extend(paths.iter().map(|path| {
                 let most =
-                    if path.passage == Passage::Down { present_ms(path.to) } else { u64::MAX };
+                    if path.passage == LinkState::Down { present_ms(path.to) } else { u64::MAX };
                 (*from, Path { lasting_ms: path.lasting_ms.min(most), ..*path })
             }));
         }

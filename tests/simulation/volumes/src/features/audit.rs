@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use torus_backup::{Job, Manifest, Order, Series};
+use torus_backup::{BackupRequest, Job, Manifest, Series};
 use torus_blockstore::{BlockRef, BlockStore};
 use torus_metadata::{Command, Volume};
 
@@ -53,11 +53,14 @@ async fn check_jobs_end(site: &Site) -> Checked {
 /// Whatever the store has lost, the backup after a verification has no damage.
 async fn check_next_backup(site: &Site, volume: &Volume) -> Checked {
     let verify = async |names: Vec<String>| {
-        persist("verifying", async || site.order(&Order::Verify(choice(names.clone()))).await).await
+        persist("verifying", async || {
+            site.order(&BackupRequest::Verify(choice(names.clone()))).await
+        })
+        .await
     };
     verify(Vec::new()).await?;
     let back_up =
-        Order::BackUp { volumes: vec![volume.id], store: STORE.to_owned(), is_full: false };
+        BackupRequest::BackUp { volumes: vec![volume.id], store: STORE.to_owned(), is_full: false };
     persist("the last backup", async || site.order(&back_up).await).await?;
     check_jobs_end(site).await?;
     let series = site.tables.get::<Series>(&Series::key(STORE, volume.id)).await.map_err(line)?;
@@ -69,9 +72,10 @@ async fn check_next_backup(site: &Site, volume: &Volume) -> Checked {
 /// A backup in which `verify` finds no damage must give its content to the other cluster.
 async fn check_backup(world: &World, backup: &Manifest, history: &History) -> Checked {
     let (site, name, copy) = (&world.sites[1], backup.name(), "restored");
-    let verified =
-        persist("verifying", async || site.order(&Order::Verify(choice(vec![name.clone()]))).await)
-            .await?;
+    let verified = persist("verifying", async || {
+        site.order(&BackupRequest::Verify(choice(vec![name.clone()]))).await
+    })
+    .await?;
     if let Some(damage) = verified.warnings.first() {
         world.context.trace.sometimes("a damaged backup was found");
         return require(
@@ -79,8 +83,11 @@ async fn check_backup(world: &World, backup: &Manifest, history: &History) -> Ch
             format!("the store has lost nothing, but: {damage}"),
         );
     }
-    let restore =
-        Order::Restore { choice: choice(vec![name.clone()]), name: Some(copy.to_owned()), rate: 0 };
+    let restore = BackupRequest::Restore {
+        choice: choice(vec![name.clone()]),
+        name: Some(copy.to_owned()),
+        rate: 0,
+    };
     site.order_until(&format!("restoring {name}"), &restore, async || {
         site.volume(copy).await.is_ok()
     })

@@ -1,7 +1,7 @@
 //! Months of default schedules and locks, with boots with a wrong clock. In the end the cluster is rolled back, or an attacker
 //! deletes all that is not locked.
 
-use torus_backup::{Manifest, Order, Plan, Schedule, Series};
+use torus_backup::{BackupRequest, Manifest, Plan, Schedule, Series};
 use torus_metadata::{Command, RecordEdit, Table, Transaction, VolumeSetting};
 
 use super::copies::choice;
@@ -60,7 +60,8 @@ impl Tenant<'_> {
     async fn set_default(&self, label: Option<&str>, months: usize) -> Checked {
         let schedule: Schedule = format!("monthly:{months}").parse().map_err(line)?;
         let (label, store) = (label.map(str::to_owned), Some(STORE.to_owned()));
-        let order = Order::SetDefault { label, store, schedule: Some(schedule), day_start: None };
+        let order =
+            BackupRequest::SetDefault { label, store, schedule: Some(schedule), day_start: None };
         persist("setting a default", async || {
             self.site.order(&order).await?;
             let plans = self.site.tables.all::<Plan>().await.map_err(line)?;
@@ -72,7 +73,7 @@ impl Tenant<'_> {
 
     async fn set_own(&self, schedule: Option<Schedule>) -> Checked {
         let (volumes, store) = (vec![self.volume().await?.id], Some(STORE.to_owned()));
-        let order = Order::SetSchedule { volumes, store, schedule, day_start: None };
+        let order = BackupRequest::SetSchedule { volumes, store, schedule, day_start: None };
         persist("setting a schedule", async || self.site.order(&order).await).await.map(drop)
     }
 
@@ -105,7 +106,7 @@ impl Tenant<'_> {
 
     /// Fails unless these backups are in the store, and intact.
     async fn check_intact(&self, backups: &[Manifest]) -> Checked {
-        let verify = Order::Verify(choice(backups.iter().map(Manifest::name).collect()));
+        let verify = BackupRequest::Verify(choice(backups.iter().map(Manifest::name).collect()));
         let found = persist("verifying", async || self.site.order(&verify).await).await?;
         require(
             found.warnings.is_empty() && found.backups.len() == backups.len(),

@@ -1,6 +1,6 @@
 //! What a tenant does with the backup store: schedules, backups, restores, imports and mirrors.
 
-use torus_backup::{Choice, Job, Manifest, Mirror, Order, Role, Schedule};
+use torus_backup::{BackupRequest, Choice, Job, Manifest, Mirror, Role, Schedule};
 use torus_blockstore::VolumeId;
 use torus_metadata::{Command, Feed};
 use torus_volume::PAGE;
@@ -19,9 +19,11 @@ pub(super) fn choice(names: Vec<String>) -> Choice {
 
 /// All backups in the store.
 pub(super) async fn all_backups(site: &Site) -> Checked<Vec<Manifest>> {
-    Ok(persist("listing the backups", async || site.order(&Order::List(choice(Vec::new()))).await)
-        .await?
-        .backups)
+    Ok(persist("listing the backups", async || {
+        site.order(&BackupRequest::List(choice(Vec::new()))).await
+    })
+    .await?
+    .backups)
 }
 
 async fn mirror_at(site: &Site, name: &str) -> Option<Mirror> {
@@ -36,7 +38,7 @@ impl Tenant<'_> {
     pub(super) async fn set_schedules(&self, schedule: Option<&str>) -> Checked {
         let schedule: Option<Schedule> = schedule.map(str::parse).transpose().map_err(line)?;
         for store in [None, Some(STORE.to_owned())] {
-            let order = Order::SetSchedule {
+            let order = BackupRequest::SetSchedule {
                 volumes: vec![self.volume().await?.id],
                 store,
                 schedule: schedule.clone(),
@@ -51,10 +53,17 @@ impl Tenant<'_> {
         let (volumes, is_full) = (vec![self.volume().await?.id], self.chance.percent(20));
         let keep = Some("1s:2".parse().map_err(line)?);
         // Faults may make these fail. The audit checks what they leave.
-        let _ = self.site.order(&Order::BackUp { volumes, store: STORE.to_owned(), is_full }).await;
         let _ = self
             .site
-            .order(&Order::Prune { choice: choice(vec![self.name.clone()]), keep, is_trial: false })
+            .order(&BackupRequest::BackUp { volumes, store: STORE.to_owned(), is_full })
+            .await;
+        let _ = self
+            .site
+            .order(&BackupRequest::Prune {
+                choice: choice(vec![self.name.clone()]),
+                keep,
+                is_trial: false,
+            })
             .await;
         Ok(())
     }
@@ -80,7 +89,10 @@ impl Tenant<'_> {
         let mut image = History::new();
         let (order, history) = if self.chance.percent(70) && !self.backups().await?.is_empty() {
             let choice = choice(vec![self.name.clone()]);
-            (Order::Restore { choice, name: Some(name.clone()), rate: FILL_RATE }, &self.history)
+            (
+                BackupRequest::Restore { choice, name: Some(name.clone()), rate: FILL_RATE },
+                &self.history,
+            )
         } else {
             let (content, url): (Content, _) =
                 (std::array::from_fn(|_| self.unique()), format!("http://images/{name}"));
@@ -88,7 +100,7 @@ impl Tenant<'_> {
             image.settle(content, 0);
             let size = PAGES as u64 * u64::from(PAGE);
             (
-                Order::Import {
+                BackupRequest::Import {
                     url,
                     name: name.clone(),
                     size,
@@ -140,12 +152,16 @@ impl Tenant<'_> {
     async fn add_mirror(&mut self) -> Checked {
         let ([first, second], name) = (&self.world.sites, format!("mirror-{}", self.unique()));
         let (volumes, store) = (vec![self.volume().await?.id], STORE.to_owned());
-        let add =
-            Order::AddMirror { name: name.clone(), store: store.clone(), volumes, every_ms: 4000 };
+        let add = BackupRequest::AddMirror {
+            name: name.clone(),
+            store: store.clone(),
+            volumes,
+            every_ms: 4000,
+        };
         first
             .order_until("adding a mirror", &add, async || mirror_at(first, &name).await.is_some())
             .await?;
-        let follow = Order::FollowMirror { name: name.clone(), store };
+        let follow = BackupRequest::FollowMirror { name: name.clone(), store };
         second
             .order_until("following a mirror", &follow, async || {
                 mirror_at(second, &name).await.is_some()
@@ -177,10 +193,10 @@ impl Tenant<'_> {
     async fn change_sides(&mut self, name: &str, to: usize) -> Checked {
         let (old, new) = (&self.world.sites[1 - to], &self.world.sites[to]);
         self.close().await?;
-        let demote = Order::Demote { name: name.to_owned(), discard: false };
+        let demote = BackupRequest::Demote { name: name.to_owned(), discard: false };
         old.order_until("a demotion", &demote, async || !has_role(old, name, Role::Primary).await)
             .await?;
-        let promote = Order::Promote { name: name.to_owned(), force: false };
+        let promote = BackupRequest::Promote { name: name.to_owned(), force: false };
         new.order_until("a promotion", &promote, async || has_role(new, name, Role::Primary).await)
             .await?;
         persist("the end of a demotion", async || {
@@ -196,7 +212,7 @@ impl Tenant<'_> {
     async fn promote_by_force(&mut self, name: &str) -> Checked {
         let ([first, second], copied_ms) = (&self.world.sites, self.now_ms());
         self.write(0, 0..PAGES).await?;
-        let promote = Order::Promote { name: name.to_owned(), force: true };
+        let promote = BackupRequest::Promote { name: name.to_owned(), force: true };
         second
             .order_until("a forced promotion", &promote, async || {
                 has_role(second, name, Role::Primary).await
@@ -210,7 +226,7 @@ impl Tenant<'_> {
             require(has_role(first, name, Role::Superseded).await, "it writes")
         })
         .await?;
-        let discard = Order::Demote { name: name.to_owned(), discard: true };
+        let discard = BackupRequest::Demote { name: name.to_owned(), discard: true };
         first
             .order_until("discarding writes", &discard, async || {
                 has_role(first, name, Role::Standby).await
@@ -227,7 +243,7 @@ impl Tenant<'_> {
             self.check_standby(&name).await?;
         }
         for site in &self.world.sites {
-            let remove = Order::RemoveMirror(name.clone());
+            let remove = BackupRequest::RemoveMirror(name.clone());
             site.order_until("removing a mirror", &remove, async || {
                 mirror_at(site, &name).await.is_none()
             })

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::PeerId;
 use torus_distributor::{Request, Response, Status};
-use torus_health::{Ailment, Patient, diagnose};
+use torus_health::{DiskFault, DiskStats, diagnose};
 use torus_metadata::{Command, Healing, Meter, Queries, SlowPeers};
 use torus_simulation::{Chance, Isolation, PlantedBug, Report, Simulation};
 
@@ -159,14 +159,14 @@ impl Ward {
         )?;
         let mut blamed = self.blamed().await?;
         let event = match (sickness, blamed.remove(&node.peer())) {
-            (Sickness::Syncs, Some(Ailment::SlowSyncs(_)))
-            | (Sickness::Reads, Some(Ailment::SlowReads(_))) => "a disk was named",
+            (Sickness::Syncs, Some(DiskFault::SlowSyncs(_)))
+            | (Sickness::Reads, Some(DiskFault::SlowReads(_))) => "a disk was named",
             (
                 Sickness::Distance | Sickness::Bandwidth | Sickness::Cut,
-                Some(Ailment::Shunned(..)),
+                Some(DiskFault::Shunned(..)),
             ) => "a link was named",
             // It takes the probes of daemons to name that in time, which are not simulated.
-            (Sickness::Flapping, None | Some(Ailment::Shunned(..))) => "a link flapped",
+            (Sickness::Flapping, None | Some(DiskFault::Shunned(..))) => "a link flapped",
             (_, found) => return Err(format!("the diagnosis is {found:?}")),
         };
         self.cluster.context.trace.sometimes(event);
@@ -274,19 +274,19 @@ impl Ward {
     }
 
     /// What `torusctl status` would say.
-    async fn blamed(&self) -> Checked<BTreeMap<PeerId, Ailment>> {
+    async fn blamed(&self) -> Checked<BTreeMap<PeerId, DiskFault>> {
         let service = &self.cluster.metadata.service;
         let peers = service.peers().await.map_err(line)?;
-        let patients = peers.iter().map(|peer| {
+        let disks = peers.iter().map(|peer| {
             let status = status_of(&self.cluster.nodes[node_of(peer.id)]).unwrap_or_default();
-            Patient {
+            DiskStats {
                 peer,
                 recent_sync_micros: status.sync_micros,
                 sync_micros: status.sustained_sync_micros.unwrap_or_default(),
                 read_micros: status.sustained_read_micros,
             }
         });
-        Ok(diagnose(&Vec::from_iter(patients), &service.symptoms()).peers)
+        Ok(diagnose(&Vec::from_iter(disks), &service.symptoms()).peers)
     }
 
     async fn cut_power(&self) -> Checked {
@@ -309,7 +309,7 @@ impl Ward {
 }
 
 fn status_of(node: &Node) -> Option<Status> {
-    match node.incarnation()?.keeper().execute(Request::FullStatus) {
+    match node.incarnation()?.service().execute(Request::FullStatus) {
         Ok((Response::FullStatus(status), _)) => Some(status),
         _ => None,
     }

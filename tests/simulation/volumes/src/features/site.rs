@@ -12,10 +12,10 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
-use torus_backup::{Agent, Answer, Host, Order, Tables};
+use torus_backup::{Agent, Answer, BackupRequest, Host, Tables};
 use torus_base::Workers;
 use torus_blockstore::PeerId;
-use torus_distributor::{Keeper, StoreWork};
+use torus_distributor::{StoreService, StoreWork};
 use torus_metadata::{Command, Outcome, Queries, Scope, Task, View, Volume};
 use torus_simulation::Chance;
 use torus_upkeep::{tend_layouts, tend_store};
@@ -66,7 +66,7 @@ impl Site {
     }
 
     /// Gives an order to any daemon. After an error, it may or may not have been carried out.
-    pub(super) async fn order(&self, order: &Order) -> Checked<Answer> {
+    pub(super) async fn order(&self, order: &BackupRequest) -> Checked<Answer> {
         let agents: Vec<_> = self.agents.borrow().values().cloned().collect();
         require(!agents.is_empty(), "no daemon runs")?;
         let answer =
@@ -78,7 +78,7 @@ impl Site {
     pub(super) async fn order_until(
         &self,
         what: &str,
-        order: &Order,
+        order: &BackupRequest,
         is_done: impl AsyncFn() -> bool,
     ) -> Checked {
         persist(what, async || {
@@ -122,16 +122,16 @@ async fn run_agents(site: Weak<Site>, cluster: Arc<Cluster>, index: usize) {
         view.start();
         let store = tend_store(
             &Workers::default(),
-            incarnation.keeper(),
+            incarnation.service(),
             StoreWork::InPlace,
             &view,
             cluster.peer(index).address,
             options.wall_clock,
         );
-        let keeper = Arc::clone(incarnation.keeper());
+        let store_service = Arc::clone(incarnation.service());
         let peers = Arc::new(client.peers.clone());
-        let layouts = tend_layouts(&Workers::default(), node.peer(), &keeper, peers, &view);
-        let daemon = Daemon { client, view, peer: node.peer(), keeper };
+        let layouts = tend_layouts(&Workers::default(), node.peer(), &store_service, peers, &view);
+        let daemon = Daemon { client, view, peer: node.peer(), store_service };
         let agent = Agent::new(Box::new(daemon), Arc::clone(&metadata), global.clone(), options);
         site.upgrade().map(|site| site.agents.borrow_mut().insert(index, Rc::clone(&agent)));
         let ended = async {
@@ -154,7 +154,7 @@ struct Daemon {
     client: Client,
     view: View,
     peer: PeerId,
-    keeper: Arc<Keeper>,
+    store_service: Arc<StoreService>,
 }
 
 #[async_trait(?Send)]
@@ -164,7 +164,7 @@ impl Host for Daemon {
     }
 
     fn peer(&self) -> Option<(PeerId, u64)> {
-        Some((self.peer, self.keeper.counters().syncs.count()))
+        Some((self.peer, self.store_service.counters().syncs.count()))
     }
 
     fn changed(&self) -> LocalBoxFuture<'_, ()> {

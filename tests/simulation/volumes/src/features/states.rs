@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use tokio::task::spawn_local;
 use tokio::time::sleep;
-use torus_backup::{Job, Order, Secret, StoreSettings};
+use torus_backup::{BackupRequest, Job, Secret, StoreSettings};
 use torus_base::Workers;
 use torus_blockstore::{BlockRef, DiskClass};
-use torus_health::{Examiner, Situation, Verdict, judge, tend_states};
+use torus_health::{ClusterState, VolumeChecker, VolumeHealth, judge, tend_states};
 use torus_metadata::{Command, Healing, Queries, Scope, View, Volume, VolumeSetting, VolumeState};
 use torus_simulation::{Chance, Isolation, Report, Simulation};
 
@@ -132,7 +132,7 @@ impl Court {
             sleep(POLL).await;
             let Some(incarnation) = node.incarnation() else { continue };
             let program = self.cluster.program_on(node.host());
-            let examiner = self.examiner(&program);
+            let checker = self.checker(&program);
             let ended = async {
                 while incarnation.is_alive() {
                     sleep(POLL).await;
@@ -141,7 +141,7 @@ impl Court {
             tokio::select! {
                 biased;
                 () = ended => {}
-                () = tend_states(&Workers::default(), &examiner, node.peer(), incarnation.keeper()) => {}
+                () = tend_states(&Workers::default(), &checker, node.peer(), incarnation.service()) => {}
             }
         }
     }
@@ -152,11 +152,17 @@ impl Court {
         Arc::new(Senses { context, bug: self.bug, may_lose, peers, meta })
     }
 
-    fn examiner(&self, program: &Client) -> Examiner {
+    fn checker(&self, program: &Client) -> VolumeChecker {
         let senses = self.senses(program);
         let view = View::new(Arc::clone(&senses) as _, Scope::All);
         view.start();
-        Examiner::new(Arc::clone(&senses) as _, senses, view, BLOCK_SIZE, program.options.clone())
+        VolumeChecker::new(
+            Arc::clone(&senses) as _,
+            senses,
+            view,
+            BLOCK_SIZE,
+            program.options.clone(),
+        )
     }
 
     async fn set_up(&self) -> Checked {
@@ -168,7 +174,7 @@ impl Court {
         sleep(Duration::from_secs(2)).await;
         let settings =
             StoreSettings { url: outside::STORE_URL.to_owned(), ..StoreSettings::default() };
-        site.order(&Order::AddStore {
+        site.order(&BackupRequest::AddStore {
             name: STORE.to_owned(),
             settings,
             secret: Secret::default(),
@@ -215,7 +221,7 @@ impl Court {
 
     async fn back_up(&self, subject: &Subject) -> Checked {
         self.site
-            .order(&Order::BackUp {
+            .order(&BackupRequest::BackUp {
                 volumes: vec![subject.id],
                 store: STORE.to_owned(),
                 is_full: false,
@@ -255,12 +261,12 @@ impl Court {
     }
 
     /// What `torusctl volume info` would say.
-    async fn claim(&self, subject: &Subject) -> Checked<(Volume, Verdict)> {
+    async fn claim(&self, subject: &Subject) -> Checked<(Volume, VolumeHealth)> {
         let meta = &self.site.tables.0;
         let volume =
             meta.volumes().await.map_err(line)?.volumes.remove(&subject.id).ok_or("it is gone")?;
         let ring = self.cluster.present_ring().await.ok_or("there is no ring")?;
-        let mut situation = Situation::new(ring, meta.peers().await.map_err(line)?);
+        let mut situation = ClusterState::new(ring, meta.peers().await.map_err(line)?);
         for window in &volume.windows {
             situation.former_rings.extend(meta.ring(Some(window.ring)).await.map_err(line)?);
         }

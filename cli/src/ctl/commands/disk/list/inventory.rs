@@ -12,7 +12,7 @@ use torus_client::size::Bytes;
 use crate::ctl::commands::disk::devices::Device;
 use crate::ctl::commands::disk::host::{DISK_TIMEOUT, Host};
 use crate::ctl::commands::disk::records::{Drive, OtherDevice, UnusedDevice};
-use crate::ctl::commands::disk::survey::{Obstacle, Survey, Verdict, unfitness};
+use crate::ctl::commands::disk::survey::{Obstacle, Survey, Usability, unfitness};
 use crate::report::{cell, table};
 
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Inventory {
         let (mut active, drives): (Vec<&Device>, Vec<&Device>) = drives.partition(has_own);
         for (drive, verdict) in examine(&survey, drives).await {
             match verdict {
-                Verdict::Unused { content } => {
+                Usability::Unused { content } => {
                     let (device, size) = (drive.path.display().to_string(), drive.size);
                     this.unused.push(UnusedDevice {
                         device,
@@ -41,7 +41,7 @@ impl Inventory {
                         content,
                     });
                 }
-                Verdict::Refused(obstacle) => {
+                Usability::Refused(obstacle) => {
                     if matches!(obstacle, Obstacle::Mounted { .. } | Obstacle::Below { .. }) {
                         active.push(drive);
                     }
@@ -58,7 +58,7 @@ impl Inventory {
             inner.filter(|device| device.children.is_empty() && device.mountpoint.is_none());
         let inner: BTreeMap<_, _> = inner.map(|device| (&device.path, device)).collect();
         for (device, verdict) in examine(&survey, inner.into_values().collect()).await {
-            if let Verdict::Refused(obstacle @ Obstacle::Peer { .. }) = verdict {
+            if let Usability::Refused(obstacle @ Obstacle::Peer { .. }) = verdict {
                 this.others.push(record(device, &obstacle));
             }
         }
@@ -92,7 +92,10 @@ impl Inventory {
 }
 
 /// The devices must not overlap, or each would find the other in use.
-async fn examine<'a>(survey: &Arc<Survey>, devices: Vec<&'a Device>) -> Vec<(&'a Device, Verdict)> {
+async fn examine<'a>(
+    survey: &Arc<Survey>,
+    devices: Vec<&'a Device>,
+) -> Vec<(&'a Device, Usability)> {
     let examine = async |device: &'a Device| {
         let (survey, examined) = (Arc::clone(survey), device.clone());
         let failure =
@@ -101,7 +104,7 @@ async fn examine<'a>(survey: &Arc<Survey>, devices: Vec<&'a Device>) -> Vec<(&'a
                 Ok(Err(panic)) => panic.into(),
                 Err(_) => Failure::failed("it does not answer in time"),
             };
-        (device, Verdict::Refused(Obstacle::Unknown(failure)))
+        (device, Usability::Refused(Obstacle::Unknown(failure)))
     };
     join_all(devices.into_iter().map(examine)).await
 }

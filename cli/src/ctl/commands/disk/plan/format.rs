@@ -13,7 +13,7 @@ use crate::ctl::commands::disk::devices::{self, Device};
 use crate::ctl::commands::disk::directory::{self, Content};
 use crate::ctl::commands::disk::host::Host;
 use crate::ctl::commands::disk::records::Drive;
-use crate::ctl::commands::disk::survey::{BLANK_START, Survey, Verdict};
+use crate::ctl::commands::disk::survey::{BLANK_START, Survey, Usability};
 use crate::ctl::commands::disk::{cannot, fstab, service};
 use crate::ctl::confirm::confirm;
 
@@ -130,8 +130,8 @@ pub(super) fn space(size: u64) -> (u64, u64) {
 /// `--wipe` does not override this.
 fn unused_content(device: &Device, survey: &Survey) -> Result<Vec<String>, Failure> {
     match survey.examine(device) {
-        Verdict::Unused { content } => Ok(content),
-        Verdict::Refused(obstacle) => {
+        Usability::Unused { content } => Ok(content),
+        Usability::Refused(obstacle) => {
             Err(obstacle.failure().context(format!("cannot format {}", device.path.display())))
         }
     }

@@ -13,7 +13,7 @@ use crate::ctl::commands::disk::devices::{self, Device};
 use crate::ctl::commands::disk::tenant::{Identity, Roster, Tenant};
 
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum Usability {
     /// `content` is what only `--wipe` erases, in words.
     Unused {
         content: Vec<String>,
@@ -65,7 +65,7 @@ pub(super) fn of(
     is_zero: bool,
     references: &[Reference],
     roster: &Roster,
-) -> Verdict {
+) -> Usability {
     let concerned = || parts.iter().chain(whole);
     let obstacle = (concerned().find_map(Part::membership))
         .or_else(|| concerned().find_map(|part| part.peer(roster)))
@@ -73,7 +73,7 @@ pub(super) fn of(
         .or_else(|| concerned().find_map(|part| part.need(references)))
         .or_else(|| concerned().find_map(Part::doubt));
     if let Some(obstacle) = obstacle {
-        return Verdict::Refused(obstacle);
+        return Usability::Refused(obstacle);
     }
     let mut content = Vec::new();
     for (index, part) in parts.iter().enumerate() {
@@ -91,7 +91,7 @@ pub(super) fn of(
     if content.is_empty() && !is_zero {
         content.push("data of an unknown kind".to_owned());
     }
-    Verdict::Unused { content }
+    Usability::Unused { content }
 }
 
 /// Why a device is of no use, whatever is on it.

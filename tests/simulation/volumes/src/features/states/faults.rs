@@ -54,7 +54,7 @@ impl Court {
             blocks
                 .filter(|it| it.volume.get() == FILLER)
                 .for_each(|it| drop(node.store().delete(it)));
-            drop(node.keeper().sync());
+            drop(node.service().sync());
         }
         self.settle().await;
     }
@@ -92,14 +92,14 @@ impl Court {
         let (nodes, program) =
             (self.host_of(*self.chance.pick(&self.up())), self.cluster.client(1));
         let peers: Vec<_> = nodes.iter().map(|node| self.cluster.nodes[*node].peer()).collect();
-        let (examiner, mut claims) = (self.examiner(&program), Vec::new());
-        let roll = examiner.call_roll().await.map_err(line)?.without(&peers);
+        let (checker, mut claims) = (self.checker(&program), Vec::new());
+        let poll = checker.poll_peers().await.map_err(line)?.without(&peers);
         for subject in self.subjects() {
-            let mut family = examiner.family(subject.id).ok_or("it is gone")?;
+            let mut family = checker.family(subject.id).ok_or("it is gone")?;
             let count =
-                examiner.count(&roll, &mut family).await.map_err(line)?.ok_or("it is gone")?;
+                checker.count(&poll, &mut family).await.map_err(line)?.ok_or("it is gone")?;
             let (volume, _) = self.claim(&subject).await?;
-            claims.push((subject, volume, count.verdict(&roll, family.volume())));
+            claims.push((subject, volume, count.verdict(&poll, family.volume())));
         }
         self.stop(&nodes);
         self.try_claims(claims)
@@ -166,7 +166,7 @@ impl Court {
                     node.disk()
                         .corrupt(Path::new(DATA_FILE), start + at % u64::from(length.max(1)));
                 }
-                drop(running.keeper().execute(Request::Suspect { block }));
+                drop(running.service().execute(Request::Suspect { block }));
             }
         }
         if is_repeated {
@@ -190,7 +190,7 @@ impl Court {
                     BlockRef { volume, kind: BlockKind::Data, inode, index: BlockIndex(index) };
                 running.store().append(block, 0, &[1; 512]).map_err(line)?;
             }
-            running.keeper().sync().map_err(line)?;
+            running.service().sync().map_err(line)?;
         }
         self.full.borrow_mut().extend(nodes);
         // The peers purge the trash.

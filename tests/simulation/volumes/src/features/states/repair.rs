@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use torus_backup::Order;
+use torus_backup::BackupRequest;
 use torus_health::Cause;
 use torus_metadata::{Command, SnapshotId, Volume};
 use torus_volume::PAGE;
@@ -36,16 +36,16 @@ impl Court {
             return Ok(());
         }
         let program = self.cluster.client(1);
-        let examiner = self.examiner(&program);
-        let roll = examiner.call_roll().await.map_err(line)?;
-        let mut family = examiner.family(subject.id).ok_or("it is gone")?;
-        let count = examiner.count(&roll, &mut family).await.map_err(line)?.ok_or("it is gone")?;
+        let checker = self.checker(&program);
+        let poll = checker.poll_peers().await.map_err(line)?;
+        let mut family = checker.family(subject.id).ok_or("it is gone")?;
+        let count = checker.count(&poll, &mut family).await.map_err(line)?.ok_or("it is gone")?;
         let is_used =
             self.chance.percent(50) && before.windows.is_empty() && !has_lost_map(&before);
         let open = if is_used { Some(in_time(program.open(&subject.name)).await?) } else { None };
         let answer = self
             .site
-            .order(&Order::Repair { volume: subject.id, lost: count.lost.to_bytes() })
+            .order(&BackupRequest::Repair { volume: subject.id, lost: count.lost.to_bytes() })
             .await?;
         self.settle().await;
         if let Some(open) = open {
@@ -60,7 +60,7 @@ impl Court {
         let lacks_map = has_lost_map(&before)
             || before
                 .parent
-                .and_then(|it| examiner.family(it.volume))
+                .and_then(|it| checker.family(it.volume))
                 .is_some_and(|it| has_lost_map(it.volume()));
         let is_right = left == expected || (lacks_map && left.is_subset(&all_lost(&before)));
         require(is_right, format!("{:?} has become {:?}", before.loss(), after.loss()))

@@ -17,7 +17,7 @@ async fn cancel_during_census(context: &Arc<Context>) -> Checked {
     torus_backup::simulate(Some(Rc::new(outside::Access(outside))));
     let site = Site::start(context, 0).await?;
     let (name, rate) = ("db".to_owned(), PAGE.into());
-    let import = Order::Import { url, name, size, spec: None, rate, compress: None };
+    let import = BackupRequest::Import { url, name, size, spec: None, rate, compress: None };
     let is_filling = |it: Volume| matches!(it.feed, Some(Feed::Filling { .. }));
     site.order_until("the import", &import, async || site.volume("db").await.is_ok()).await?;
     persist("the map", async || require(is_filling(site.volume("db").await?), "it is not ready"))
@@ -27,13 +27,13 @@ async fn cancel_during_census(context: &Arc<Context>) -> Checked {
     let (peers, meta) = (Arc::new(program.peers.clone()), Arc::clone(&program.services.meta));
     let view = View::new(Arc::clone(&meta), Scope::All);
     view.start();
-    let examiner = Examiner::new(peers, meta, view, BLOCK_SIZE, program.options.clone());
-    let (roll, volume) = (examiner.call_roll().await.map_err(line)?, site.volume("db").await?.id);
-    let mut family = examiner.family(volume).ok_or("it is gone")?;
+    let checker = VolumeChecker::new(peers, meta, view, BLOCK_SIZE, program.options.clone());
+    let (poll, volume) = (checker.poll_peers().await.map_err(line)?, site.volume("db").await?.id);
+    let mut family = checker.family(volume).ok_or("it is gone")?;
     require(is_filling(family.volume().clone()), "the import has ended")?;
 
-    site.order(&Order::Cancel { volume, force: true }).await?;
-    let count = examiner.count(&roll, &mut family).await.map_err(line)?.ok_or("it is gone")?;
+    site.order(&BackupRequest::Cancel { volume, force: true }).await?;
+    let count = checker.count(&poll, &mut family).await.map_err(line)?.ok_or("it is gone")?;
     require(family.volume().is_incomplete, "the census has not seen the cancellation")?;
     require(!count.lost.is_empty(), "the census finds all blocks")
 }

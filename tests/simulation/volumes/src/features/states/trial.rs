@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 use torus_blockstore::{Space, VolumeId};
-use torus_health::{Cause, Verdict};
+use torus_health::{Cause, VolumeHealth};
 use torus_metadata::{Command, Gap, SnapshotId, Volume, VolumeState};
 use torus_volume::{Error, PAGE, Volume as Open, page_ranges};
 
@@ -21,10 +21,10 @@ use crate::features::{Checked, line, require};
 pub(super) const PAGES: u64 = 48;
 pub(super) const SIZE: u64 = PAGES * PAGE as u64;
 /// Longer than reads look for a block that no peer has.
-const PATIENCE: Duration = Duration::from_secs(14);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(14);
 /// How long a write may wait after the peers have last had more room than before. It is refused after ten seconds, but what
 /// comes back of the space that its own writer has taken counts too, and early cooling takes a few steps.
-const WRITE_PATIENCE: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the trial looks at the free space while its write is pending. A write that waits for nothing is done sooner.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -93,7 +93,7 @@ fn has_lost_all_data(volume: &Volume) -> bool {
 pub(super) async fn in_time<T, E: std::error::Error>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Checked<T> {
-    timeout(PATIENCE, work).await.map_err(|_| "it waits")?.map_err(line)
+    timeout(WAIT_TIMEOUT, work).await.map_err(|_| "it waits")?.map_err(line)
 }
 
 impl Court {
@@ -202,7 +202,10 @@ impl Court {
         self.try_claims(claims).await
     }
 
-    pub(super) async fn try_claims(&self, claims: Vec<(Rc<Subject>, Volume, Verdict)>) -> Checked {
+    pub(super) async fn try_claims(
+        &self,
+        claims: Vec<(Rc<Subject>, Volume, VolumeHealth)>,
+    ) -> Checked {
         let trials = claims.iter().map(async |(subject, volume, verdict)| {
             let tried = self.try_claim(subject, volume, verdict).await;
             tried.map_err(|why| {
@@ -212,7 +215,12 @@ impl Court {
         try_join_all(trials).await.map(drop)
     }
 
-    async fn try_claim(&self, subject: &Subject, volume: &Volume, verdict: &Verdict) -> Checked {
+    async fn try_claim(
+        &self,
+        subject: &Subject,
+        volume: &Volume,
+        verdict: &VolumeHealth,
+    ) -> Checked {
         if volume.trashed.is_some() {
             self.site
                 .execute(Command::UndeleteVolume { volume: volume.id, name: subject.name.clone() })
@@ -256,7 +264,7 @@ impl Court {
 
     /// The census is of whole blocks. So a volume may wait for one of which it needs only sound pages, only one piece, or
     /// no page: the log may have replaced them, and a forwarding has the pages of several maps.
-    fn may_be_cautious(&self, volume: &Volume, verdict: &Verdict) -> bool {
+    fn may_be_cautious(&self, volume: &Volume, verdict: &VolumeHealth) -> bool {
         let is_inexact = !volume.windows.is_empty()
             || !volume.compaction.forwardings.is_empty()
             || volume.parent.is_some()
@@ -299,7 +307,7 @@ impl Court {
     ) -> Checked<Outcome> {
         let mut write = pin!(subject.rewrite(open, self.some_pages(2)));
         let (mut success, mut most_room, mut gained_at) = (Outcome::Works, 0, Instant::now());
-        while gained_at.elapsed() < WRITE_PATIENCE {
+        while gained_at.elapsed() < WRITE_TIMEOUT {
             match timeout(LOOK, &mut write).await {
                 Ok(Err(Error::NoSpace)) => return Ok(Outcome::NoSpace),
                 Ok(written) => return written.map(|()| success).map_err(line),

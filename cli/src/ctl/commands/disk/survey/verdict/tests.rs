@@ -142,10 +142,10 @@ fn part<'a>(device: &'a Device, kind: &str, identities: &[Identity]) -> Part<'a>
     Part { device, signatures, identities: Ok(identities.to_vec()) }
 }
 
-fn text(verdict: Verdict) -> String {
+fn text(verdict: Usability) -> String {
     match verdict {
-        Verdict::Unused { content } => format!("unused: {}", content.join(", ")),
-        Verdict::Refused(obstacle) => obstacle.failure().line(),
+        Usability::Unused { content } => format!("unused: {}", content.join(", ")),
+        Usability::Refused(obstacle) => obstacle.failure().line(),
     }
     .replace("00000000-0000-0000-0000-00000000000", "#")
 }
@@ -201,7 +201,7 @@ fn a_partition_of_a_member_is_a_member() {
     let whole = part(&disk, "isw_raid_member", &[]);
     let verdict = of(&[part(&first, "", &[])], Some(&whole), true, &[], &roster());
     assert!(
-        matches!(verdict, Verdict::Refused(Obstacle::Member { part, .. }) if part == disk.path)
+        matches!(verdict, Usability::Refused(Obstacle::Member { part, .. }) if part == disk.path)
     );
 }
 
@@ -303,7 +303,7 @@ fn every_way_to_name_a_device_counts() {
         let mut disk = device("sdb", "disk", &[]);
         disk.partuuid = Some("def-2".to_owned());
         let verdict = of(&[part(&disk, "ext4", &[])], None, false, &references, &roster());
-        assert!(matches!(verdict, Verdict::Refused(Obstacle::Needed { .. })), "{references:?}");
+        assert!(matches!(verdict, Usability::Refused(Obstacle::Needed { .. })), "{references:?}");
     }
 }
 

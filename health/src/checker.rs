@@ -14,17 +14,17 @@ use torus_metadata_core::{
 };
 use torus_volume::{BlockBits, Groups, LogNeeds, Losses, Needs, Options, Services, log_needs};
 
+use crate::cluster_state::ClusterState;
 use crate::count::Count;
 use crate::error::Error;
 use crate::log_end::LogEnd;
-use crate::roll::{Answer, Roll};
-use crate::situation::Situation;
+use crate::poll::{Answer, PeerPoll};
 use crate::tally::Tally;
 
 /// The most attempts at a census. One fails if the writer frees a block table while it is being read.
 const ATTEMPTS: usize = 4;
 
-pub struct Examiner {
+pub struct VolumeChecker {
     pub services: Services,
     pub(crate) path: Arc<dyn Peers>,
     pub(crate) options: Options,
@@ -75,7 +75,7 @@ impl Family {
     }
 }
 
-impl Examiner {
+impl VolumeChecker {
     /// `view` must have all volumes.
     pub fn new(
         path: Arc<dyn Peers>,
@@ -89,12 +89,12 @@ impl Examiner {
     }
 
     /// Polls the peers that have a session. Those that answer take part in the census.
-    pub fn call_roll(&self) -> BoxFuture<'_, Result<Roll, Error>> {
+    pub fn poll_peers(&self) -> BoxFuture<'_, Result<PeerPoll, Error>> {
         Box::pin(async move {
             let Services { meta, view, .. } = &self.services;
             let revision = meta.query(Query::Cluster).await?.revision();
             let asked =
-                view.wait_for(|known| known.revision().and(Situation::of_view(known))).await.up;
+                view.wait_for(|known| known.revision().and(ClusterState::of_view(known))).await.up;
             let mut answers = Answer::of_all(&*self.path, asked.into_iter().collect()).await;
             // Read after the answers: the metadata knows that a peer has gone back in time only once the peer has
             // checked its store.
@@ -106,16 +106,21 @@ impl Examiner {
                 .await?
                 .ok_or(torus_metadata_core::Error::from(Refusal::NotInitialised))?;
             let (path, placer, leaving) = (Arc::clone(&self.path), Placer::new(&ring), [].into());
-            Ok(Roll {
+            Ok(PeerPoll {
                 path,
                 revision,
-                situation: Situation::new(ring, peers),
+                situation: ClusterState::new(ring, peers),
                 placer,
                 answers,
                 leaving,
                 shared: Default::default(),
             })
         })
+    }
+
+    #[doc(hidden)]
+    pub fn call_roll(&self) -> BoxFuture<'_, Result<PeerPoll, Error>> {
+        self.poll_peers()
     }
 
     /// The volume and its ancestors, from the view. `None` if the volume was permanently deleted.
@@ -129,24 +134,24 @@ impl Examiner {
     /// Takes the census, and may replace `family` with a newer one. `None` if the volume is gone.
     pub fn count<'a>(
         &'a self,
-        roll: &'a Roll,
+        poll: &'a PeerPoll,
         family: &'a mut Family,
     ) -> BoxFuture<'a, Result<Option<Count>, Error>> {
         Box::pin(async move {
             for _ in 1..ATTEMPTS {
-                match self.count_once(roll, family).await {
+                match self.count_once(poll, family).await {
                     Err(Error::Table(_) | Error::Pool(_)) => _ = self.refresh(family).await?,
                     counted => return counted,
                 }
             }
-            self.count_once(roll, family).await
+            self.count_once(poll, family).await
         })
     }
 
     /// Adds the lost ranges to a census. If blocks are lost, it reads all maps of the volume.
     pub fn findings<'a>(
         &'a self,
-        roll: &'a Roll,
+        poll: &'a PeerPoll,
         family: &'a Family,
         count: &'a Count,
     ) -> BoxFuture<'a, Result<Findings, Error>> {
@@ -154,7 +159,7 @@ impl Examiner {
             let (volume, mut census) = (family.volume(), count.census.clone());
             let log = if volume.lock.is_some() { LostLog::Unmapped } else { LostLog::Cut };
             let (blocks, log) = (count.lost.len(), count.is_log_broken.then_some(log));
-            if census.lost != 0 && (count.lost.is_empty() || !roll.is_complete()) {
+            if census.lost != 0 && (count.lost.is_empty() || !poll.is_complete()) {
                 // Which pages of the lost blocks are readable can be determined only while all peers answer.
                 let mut loss = volume.loss().cloned();
                 if log.is_some() {
@@ -198,11 +203,15 @@ impl Examiner {
         found.await.map_err(Error::Ranges)
     }
 
-    async fn count_once(&self, roll: &Roll, family: &mut Family) -> Result<Option<Count>, Error> {
-        let (mut needs, mut log) = self.needs(roll, family).await?;
+    async fn count_once(
+        &self,
+        poll: &PeerPoll,
+        family: &mut Family,
+    ) -> Result<Option<Count>, Error> {
+        let (mut needs, mut log) = self.needs(poll, family).await?;
         let (tally, table_error) =
-            (Tally::of(roll, &family.volumes, &needs.blocks).await?, needs.error.clone());
-        let mut is_cut = LogEnd { roll, volume: family.volume(), needs: &log }.is_cut().await?;
+            (Tally::of(poll, &family.volumes, &needs.blocks).await?, needs.error.clone());
+        let mut is_cut = LogEnd { poll, volume: family.volume(), needs: &log }.is_cut().await?;
         if !tally.flawed.is_empty() || table_error.is_some() || is_cut {
             let before = family.clone();
             if !self.refresh(family).await? {
@@ -210,14 +219,14 @@ impl Examiner {
             }
             // A fill that was cancelled meanwhile stores no more blocks, and only the peers know how far it got.
             if family.volume().is_incomplete && !before.volume().is_incomplete {
-                return self.count(roll, family).await;
+                return self.count(poll, family).await;
             }
             if before.content() != family.content() {
-                (needs, log) = self.needs(roll, family).await?;
+                (needs, log) = self.needs(poll, family).await?;
                 is_cut &= before.volume().head == family.volume().head;
             }
             // A fill that has ended meanwhile may not have stored these blocks yet when the peers were asked.
-            let copies = before.volume().copies(roll.placer.ring()) as usize;
+            let copies = before.volume().copies(poll.placer.ring()) as usize;
             let may_be_stored =
                 |awaited: &[_]| before.unfilled.is_none() && awaited.len() >= copies;
             let unfilled =
@@ -228,8 +237,8 @@ impl Examiner {
                 .collect();
             needs.blocks = needs.blocks.iter().filter(|block| !unfilled.contains(*block)).collect();
         }
-        let mut count = Count::new(roll, family.volume(), tally, &needs.blocks);
-        let log_end = LogEnd { roll, volume: family.volume(), needs: &log };
+        let mut count = Count::new(poll, family.volume(), tally, &needs.blocks);
+        let log_end = LogEnd { poll, volume: family.volume(), needs: &log };
         log_end.add_to(&mut count).await?;
         count.is_log_broken |= is_cut;
         match table_error.or(needs.error) {
@@ -243,14 +252,14 @@ impl Examiner {
 
     /// What the volume and its log need. A block of the log is counted like other blocks once it must be complete, or
     /// is known to be damaged.
-    async fn needs(&self, roll: &Roll, family: &Family) -> Result<(Needs, LogNeeds), Error> {
+    async fn needs(&self, poll: &PeerPoll, family: &Family) -> Result<(Needs, LogNeeds), Error> {
         let log = log_needs(&self.services, family.volume()).await?;
         let mut needs = Needs::read(&self.services, family.volume(), &family.volumes[1..]).await;
         let doubtful = log
             .open
             .iter()
-            .filter(|(block, peers)| peers.iter().any(|it| roll.may_be_damaged(*it, **block)));
-        let found = roll.ask_all(doubtful.map(|(block, _)| *block).collect()).await?;
+            .filter(|(block, peers)| peers.iter().any(|it| poll.may_be_damaged(*it, **block)));
+        let found = poll.ask_all(doubtful.map(|(block, _)| *block).collect()).await?;
         let sealed =
             found.into_iter().filter(|(_, parts)| parts.iter().any(|it| it.seal.is_some()));
         needs.blocks.extend(sealed.map(|(block, _)| block).chain(log.blocks.iter().copied()));

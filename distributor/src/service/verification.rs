@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use torus_blockstore::BlockRef;
 
-use super::{Keeper, content};
+use super::{StoreService, content};
 use crate::{Refusal, StateQuery};
 
 /// How long a verification is cached. Each former holder of a block asks about the new copy, and one read serves all.
@@ -32,7 +32,7 @@ impl Verified {
     }
 }
 
-impl Keeper {
+impl StoreService {
     /// Returns the sealed blocks whose content is corrupt, and schedules their repair. All others are durable. A scrub
     /// sends no ring version, and knows pieces only by the names of their blocks.
     pub(super) fn verify(&self, query: &StateQuery) -> Result<BTreeSet<BlockRef>, Refusal> {

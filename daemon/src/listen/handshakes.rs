@@ -13,30 +13,30 @@ const TOTAL_MAX: usize = 512;
 const ADDRESS_MAX: usize = 128;
 
 #[derive(Default)]
-pub(super) struct Newcomers {
+pub(super) struct PendingHandshakes {
     counts: Mutex<BTreeMap<IpAddr, usize>>,
 }
 
 /// One connection. Dropped when its client is known.
-pub(super) struct Newcomer {
-    all: Arc<Newcomers>,
+pub(super) struct PendingHandshake {
+    all: Arc<PendingHandshakes>,
     address: IpAddr,
 }
 
-impl Newcomers {
+impl PendingHandshakes {
     /// Counts a new connection from `address`. `None` if there are too many.
-    pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Newcomer> {
+    pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<PendingHandshake> {
         let mut counts = self.counts.lock();
         let own = counts.get(&address).copied().unwrap_or_default();
         if own >= ADDRESS_MAX || counts.values().sum::<usize>() >= TOTAL_MAX {
             return None;
         }
         counts.insert(address, own + 1);
-        Some(Newcomer { all: Arc::clone(self), address })
+        Some(PendingHandshake { all: Arc::clone(self), address })
     }
 }
 
-impl Drop for Newcomer {
+impl Drop for PendingHandshake {
     fn drop(&mut self) {
         let mut counts = self.all.counts.lock();
         if let Some(count) = counts.get_mut(&self.address) {
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn one_address_cannot_keep_others_out() {
-        let all = Arc::new(Newcomers::default());
+        let all = Arc::new(PendingHandshakes::default());
         let address = |host: u8| IpAddr::from([10, 0, 0, host]);
         let admit = |host: u8| {
             let admitted: Vec<_> = (0..1000).map_while(|_| all.admit(address(host))).collect();

@@ -8,7 +8,7 @@ use crate::planted::{InjectedBug, is_planted};
 
 /// The position of a snapshot in the write order of its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct SnapshotPosition {
     pub(crate) id: SnapshotId,
     pub(crate) position: LogPosition,
     /// The INode index of its checkpoint, or 0 if the checkpoint belongs to a parent.
@@ -16,7 +16,7 @@ pub(crate) struct Moment {
     pub(crate) lineage: u64,
 }
 
-impl Moment {
+impl SnapshotPosition {
     pub(crate) fn new(volume: VolumeId, id: SnapshotId, head: &Head, lineage: u64) -> Self {
         let inode = if head.volume == volume { head.inode } else { INodeIndex(0) };
         Self { id, position: head.position, inode, lineage }
@@ -70,5 +70,6 @@ impl KeptLog {
 /// Whether a block of the log or of a checkpoint was written before the checkpoint of this head. Later blocks belong to the
 /// log after it, to later checkpoints, or to a later writer.
 pub(crate) fn is_before(block: BlockRef, head: &Head) -> bool {
-    unmarked(block).is_none() && Moment::new(block.volume, SnapshotId(0), head, 0).follows(block)
+    unmarked(block).is_none()
+        && SnapshotPosition::new(block.volume, SnapshotId(0), head, 0).follows(block)
 }

@@ -13,13 +13,13 @@ const PROBLEMS_MAX: usize = 200;
 
 /// Milliseconds since 1970, by the code and the subject of each problem.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Onsets(#[n(0)] BTreeMap<(String, String), u64>);
+pub struct FirstSeen(#[n(0)] BTreeMap<(String, String), u64>);
 
-impl Value for Onsets {
+impl Value for FirstSeen {
     const TABLE: Table = Table::Onsets;
 }
 
-impl Onsets {
+impl FirstSeen {
     pub const KEY: &str = "problems";
 
     pub fn of(&self, problem: &Problem) -> Option<u64> {
@@ -38,6 +38,10 @@ fn key(problem: &Problem) -> (String, String) {
     (problem.code.to_string(), problem.subject.clone())
 }
 
+// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::FirstSeen as Onsets;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -46,7 +50,7 @@ mod tests {
     #[test]
     fn a_problem_keeps_its_start_in_other_words_but_not_after_its_end() {
         let down = |peer: &str, words: &str| ProblemCode::PeerDown.problem(words).about(peer);
-        let first = Onsets::default().with(&[down("1", "in 10m"), down("2", "")], 10);
+        let first = FirstSeen::default().with(&[down("1", "in 10m"), down("2", "")], 10);
         let later = first.with(&[down("1", "in 9m")], 20).with(&[down("1", ""), down("2", "")], 30);
         assert_eq!(["1", "2", "3"].map(|it| later.of(&down(it, ""))), [Some(10), Some(30), None]);
     }

@@ -11,7 +11,7 @@ use torus_blockstore::Error;
 
 use super::disk_times::DiskTimes;
 use super::failure::to_refusal;
-use super::{Due, Keeper};
+use super::{Due, StoreService};
 use crate::protocol::PADDING;
 use crate::{Attempt, Refusal, Response};
 
@@ -33,7 +33,7 @@ impl Timers {
     }
 }
 
-impl Keeper {
+impl StoreService {
     /// Performs an operation on the disk itself, whatever is cached. Blocks the thread.
     pub fn attempt(&self, attempt: Attempt) -> Result<(), Refusal> {
         let unless_full =

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use torus_blockstore::{BlockRef, ByteRange};
 
-use super::{Keeper, content};
+use super::{StoreService, content};
 
 /// The approximate number of sequential readers that are tracked.
 const READERS: usize = 32;
@@ -28,7 +28,7 @@ fn bounds(range: &ByteRange) -> Range<u32> {
     range.offset..range.offset.saturating_add(range.length)
 }
 
-impl Keeper {
+impl StoreService {
     /// Prefetches for a read of one block. The last range has the pages, and those before it the header.
     pub(super) fn prefetch(&self, block: BlockRef, ranges: &[ByteRange]) {
         let Some(last) = ranges.last().map(bounds) else { return };

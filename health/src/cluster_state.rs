@@ -8,7 +8,7 @@ use torus_metadata_core::{Coding, Domains, Known, Peer, Presence, Refusal, Ring,
 use crate::machines::Machines;
 
 #[derive(Clone, Debug)]
-pub struct Situation {
+pub struct ClusterState {
     pub ring: Ring,
     /// The older rings that have placed the end of some volume's log.
     pub former_rings: Vec<Ring>,
@@ -58,7 +58,7 @@ pub(crate) struct Capacity {
 #[derive(Default)]
 pub(crate) struct Capacities(BTreeMap<(Vec<Layout>, Option<Coding>), Capacity>);
 
-impl Situation {
+impl ClusterState {
     /// The state of the cluster according to the metadata.
     pub fn new(ring: Ring, peers: Vec<Peer>) -> Self {
         let those =
@@ -165,7 +165,7 @@ impl Situation {
 }
 
 impl Capacities {
-    pub(crate) fn of(&mut self, situation: &Situation, volume: &Volume) -> &Capacity {
+    pub(crate) fn of(&mut self, situation: &ClusterState, volume: &Volume) -> &Capacity {
         let settings = (volume.layouts(&situation.ring).collect(), volume.classes.coding());
         self.0.entry(settings).or_insert_with(|| situation.capacity(volume))
     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use torus_base::Setback;
+use torus_base::WorkerError;
 use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata_core::{
     Census, ContentVersion, Findings, Head, Known, LogPosition, Peer, Presence, Revision,
@@ -16,9 +16,9 @@ use torus_metadata_core::{
 };
 use torus_volume::BlockBits;
 
+use crate::cluster_state::ClusterState;
 use crate::count::Count;
-use crate::roll::Roll;
-use crate::situation::Situation;
+use crate::poll::PeerPoll;
 use crate::verdict::{Cause, judge};
 
 /// The longest interval between two censuses: for an unsettled volume, and for any other.
@@ -40,7 +40,7 @@ enum Priority {
 pub(super) struct Round(Option<RingVersion>, BTreeMap<PeerId, Option<SessionId>>);
 
 #[derive(Default)]
-pub(super) struct Agenda {
+pub(super) struct Scheduler {
     entries: BTreeMap<VolumeId, Entry>,
     round: Round,
     revision: Option<Revision>,
@@ -93,18 +93,18 @@ impl Round {
     }
 }
 
-impl Agenda {
+impl Scheduler {
     /// Updates the schedule from the view. Returns `None` if there is nothing to do.
     pub(super) fn look(
         &mut self,
         known: &Known,
         peer: PeerId,
         now: Instant,
-    ) -> Result<Option<Round>, Setback> {
+    ) -> Result<Option<Round>, WorkerError> {
         let (share, all) = known
             .share(peer)
             .zip(known.all.as_ref())
-            .ok_or_else(|| Setback::postponed("this peer does not count as present"))?;
+            .ok_or_else(|| WorkerError::postponed("this peer does not count as present"))?;
         for entry in self.entries.values_mut() {
             if now - entry.counted > if entry.is_unsettled { UNSETTLED_PERIOD } else { PERIOD } {
                 entry.raise(Priority::Routine);
@@ -171,15 +171,15 @@ impl Agenda {
     }
 
     /// A peer that has been silent for longer than a dead peer's session would last. States stay unknown meanwhile.
-    pub(super) fn unheard<'a>(&self, roll: &'a Roll, now: Instant) -> Option<&'a Peer> {
+    pub(super) fn unheard<'a>(&self, poll: &'a PeerPoll, now: Instant) -> Option<&'a Peer> {
         self.short_since.filter(|since| now - *since > Duration::from_secs(30))?;
-        roll.situation.peer(*roll.situation.up.difference(&self.answering).next()?)
+        poll.situation.peer(*poll.situation.up.difference(&self.answering).next()?)
     }
 
     /// The volumes that need a census, with their names. Of the urgent ones, small ones come first.
-    pub(super) fn due(&mut self, roll: &Roll, now: Instant) -> Vec<(VolumeId, String)> {
+    pub(super) fn due(&mut self, poll: &PeerPoll, now: Instant) -> Vec<(VolumeId, String)> {
         let mut damage: BTreeMap<_, BlockBits> = BTreeMap::new();
-        for (peer, answer) in &roll.answers {
+        for (peer, answer) in &poll.answers {
             for block in answer.damage.iter().flat_map(BlockBits::iter) {
                 damage.entry((block.volume, *peer)).or_default().insert(block);
             }
@@ -187,7 +187,7 @@ impl Agenda {
         let keys = damage.keys().chain(self.damage.keys());
         let hit: BTreeSet<_> =
             keys.filter(|it| damage.get(it) != self.damage.get(it)).map(|it| it.0).collect();
-        let statuses = roll.answers.values().map(|answer| answer.status);
+        let statuses = poll.answers.values().map(|answer| answer.status);
         let progress = statuses
             .map(|it| {
                 [
@@ -199,7 +199,7 @@ impl Agenda {
                 ]
             })
             .collect();
-        let answering = roll.answers.keys().copied().collect();
+        let answering = poll.answers.keys().copied().collect();
         for entry in self.entries.values_mut() {
             if answering != self.answering
                 || entry.content.family.iter().any(|it| hit.contains(&it.0))
@@ -210,7 +210,7 @@ impl Agenda {
             }
         }
         self.short_since =
-            (answering != roll.situation.up).then(|| self.short_since.unwrap_or(now));
+            (answering != poll.situation.up).then(|| self.short_since.unwrap_or(now));
         (self.damage, self.answering, self.progress) = (damage, answering, progress);
         self.reported_damage[1] = self.reported_damage[0];
         let mut due: Vec<_> =
@@ -256,7 +256,7 @@ impl Agenda {
     pub(super) fn news(
         &self,
         known: &Known,
-        situation: &Situation,
+        situation: &ClusterState,
         mut found: Found,
         now_ms: u64,
     ) -> Vec<(VolumeId, Findings)> {

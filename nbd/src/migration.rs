@@ -42,7 +42,7 @@ impl Helpers {
 
 /// Where one connection runs.
 #[derive(Debug)]
-pub(crate) struct Roaming {
+pub(crate) struct ThreadMigration {
     helpers: Helpers,
     load: Mutex<Load>,
     is_busy: AtomicBool,
@@ -50,7 +50,7 @@ pub(crate) struct Roaming {
     moves: AtomicU64,
 }
 
-impl Roaming {
+impl ThreadMigration {
     pub(crate) fn new(helpers: &Helpers) -> Arc<Self> {
         let load = Mutex::new(Load::new(Instant::now(), helpers.0.work.load(Ordering::Relaxed)));
         Arc::new(Self { helpers: helpers.clone(), load, is_busy: false.into(), moves: 0.into() })
@@ -122,13 +122,13 @@ mod tests {
     #[tokio::test]
     async fn a_connection_moves_back_and_forth_without_losing_a_byte() {
         let helper = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let roaming = Roaming::new(&Helpers::new([helper.handle().clone()]));
+        let migration = ThreadMigration::new(&Helpers::new([helper.handle().clone()]));
         let (mut client, server) = UnixStream::pair().unwrap();
-        let (mut server, home) = (Movable::new(server, &roaming), thread::current().id());
-        let serving = tokio::spawn(Arc::clone(&roaming).run(async move {
+        let (mut server, home) = (Movable::new(server, &migration), thread::current().id());
+        let serving = tokio::spawn(Arc::clone(&migration).run(async move {
             for number in 0..1000 {
                 assert_eq!(server.read_u32().await.unwrap(), number);
-                roaming.is_busy.store(number % 3 > 0, Ordering::Relaxed);
+                migration.is_busy.store(number % 3 > 0, Ordering::Relaxed);
                 tokio::task::yield_now().await;
                 server.write_u8((thread::current().id() != home).into()).await.unwrap();
             }

@@ -10,7 +10,7 @@ use crate::planted::{InjectedBug, is_planted};
 /// The failure domains of the members. Each level has the name of the domain of each member: machines, zones from the
 /// largest down, and hosts.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seats {
+pub(super) struct FailureDomains {
     levels: Vec<BTreeMap<u64, String>>,
     /// The members on slow disks.
     slow: BTreeSet<u64>,
@@ -40,7 +40,7 @@ impl Safety {
     }
 }
 
-impl Seats {
+impl FailureDomains {
     /// `members` has the node and the address of each, and its registration if it has one.
     pub(super) fn new(members: &[(u64, &str, Option<&Peer>)]) -> Self {
         if is_planted(InjectedBug::VotesByPeer) {

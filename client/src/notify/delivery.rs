@@ -13,7 +13,7 @@ use minicbor::{Decode, Encode};
 
 pub use super::news::{Entry, News};
 use super::news::{Impact, Key};
-pub use super::sightings::Sightings;
+pub use super::pending::PendingAlerts;
 use crate::clock::span;
 use crate::rate::Rate;
 
@@ -28,10 +28,10 @@ const CHANGES_MAX: usize = 50;
 
 /// What a receiver was told.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Ledger {
+pub struct DeliveryState {
     #[n(0)]
     open: BTreeMap<Key, Entry>,
-    /// Only version 0.2.0 uses it, and cannot decode a ledger without it.
+    /// Only version 0.2.0 uses it, and cannot decode a delivery state without it.
     #[n(1)]
     rested_ms: u64,
     /// Of the problems that are open, or have begun recently.
@@ -63,16 +63,16 @@ struct History {
     low: Option<Impact>,
 }
 
-impl Ledger {
-    /// The message that is due, and the ledger once it is delivered. `now_ms` is the time since 1970.
-    pub fn next(&self, sightings: &Sightings, now_ms: u64) -> Option<(News, Self)> {
+impl DeliveryState {
+    /// The message that is due, and the delivery state once it is delivered. `now_ms` is the time since 1970.
+    pub fn next(&self, pending: &PendingAlerts, now_ms: u64) -> Option<(News, Self)> {
         let (mut news, mut then) = (News::default(), self.clone());
         then.histories.retain(|key, history| {
             !history.is_ahead_of(now_ms)
                 && (self.open.contains_key(key) || history.starts_ms > now_ms)
         });
-        let mut unchanged = self.known(sightings);
-        let mut due: Vec<_> = sightings.seen.iter().filter(|(_, seen)| seen.is_due).collect();
+        let mut unchanged = self.known(pending);
+        let mut due: Vec<_> = pending.seen.iter().filter(|(_, seen)| seen.is_due).collect();
         due.sort_by_key(|(_, seen)| Reverse(seen.entry.severity()));
         news.began.extend(std::mem::take(&mut then.announcements).into_values());
         for (key, seen) in due {
@@ -99,7 +99,7 @@ impl Ledger {
         }
         for (key, told) in unchanged {
             let is_held = then.histories.get(&key).is_some_and(|history| history.is_held(now_ms));
-            if sightings.has_ended(&key) && !is_held && news.changes() < CHANGES_MAX {
+            if pending.has_ended(&key) && !is_held && news.changes() < CHANGES_MAX {
                 then.open.remove(&key);
                 news.ended.push(told);
             } else {
@@ -109,7 +109,7 @@ impl Ledger {
         for list in [&mut news.ended, &mut news.open] {
             list.sort_by_key(|entry| Reverse(entry.severity()));
         }
-        for (key, _) in sightings.seen.iter().filter(|(_, seen)| seen.is_due) {
+        for (key, _) in pending.seen.iter().filter(|(_, seen)| seen.is_due) {
             let is_told = then.open.contains_key(key) || news.changes() >= CHANGES_MAX;
             assert!(is_told, "a problem that lasts is held back, or reported as resolved");
         }
@@ -117,18 +117,18 @@ impl Ledger {
     }
 
     /// A message that only repeats the open problems, if there are any.
-    pub fn reminder(&self, sightings: &Sightings) -> Option<News> {
-        let open: Vec<_> = self.known(sightings).into_values().collect();
+    pub fn reminder(&self, pending: &PendingAlerts) -> Option<News> {
+        let open: Vec<_> = self.known(pending).into_values().collect();
         (!open.is_empty()).then(|| News { open, ..News::default() })
     }
 
     /// The open problems in their newest words. They keep the impact that was told, by which services identify them.
-    fn known(&self, sightings: &Sightings) -> BTreeMap<Key, Entry> {
+    fn known(&self, pending: &PendingAlerts) -> BTreeMap<Key, Entry> {
         let mut known = self.open.clone();
         for (key @ (_, subject), entry) in &mut known {
             // Version 0.2.0 stores it only in the key.
             entry.subject.clone_from(subject);
-            if let Some(seen) = sightings.seen.get(key) {
+            if let Some(seen) = pending.seen.get(key) {
                 entry.message.clone_from(&seen.entry.message);
             }
         }
@@ -136,10 +136,10 @@ impl Ledger {
     }
 
     /// Notes the problems that have eased. That is worth no message, but a relapse is.
-    pub fn note_easing(&mut self, sightings: &Sightings) {
+    pub fn note_easing(&mut self, pending: &PendingAlerts) {
         for (key, told) in &self.open {
-            if let Some(seen) = sightings.seen.get(key)
-                && sightings.is_conclusive
+            if let Some(seen) = pending.seen.get(key)
+                && pending.is_conclusive
                 && seen.entry.impact() < told.impact()
             {
                 let history = self.histories.entry(key.clone()).or_default();
@@ -209,6 +209,10 @@ impl History {
         self.starts_ms > limit(STARTS) || self.growth_ms > limit(GROWTH)
     }
 }
+
+// The names of earlier releases.
+#[doc(hidden)]
+pub use self::{DeliveryState as Ledger, PendingAlerts as Sightings};
 
 #[cfg(test)]
 mod tests;

@@ -2,10 +2,10 @@
 
 use torus_blockstore::Error;
 
-use super::Keeper;
+use super::StoreService;
 use crate::Refusal;
 
-impl Keeper {
+impl StoreService {
     /// The refusal for an error of a change. The store has failed if its disk cannot be written.
     pub(super) fn refuse(&self, error: Error) -> Refusal {
         if error.is_failed_write() { self.fail(error) } else { to_refusal(error) }

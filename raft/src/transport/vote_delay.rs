@@ -15,9 +15,9 @@ use crate::options::Timing;
 const ELECTIONS: u32 = 5;
 
 /// The time until which the node withholds its vote.
-pub(crate) struct Caution(Mutex<Instant>);
+pub(crate) struct VoteDelay(Mutex<Instant>);
 
-impl Caution {
+impl VoteDelay {
     pub(crate) fn new(timing: Timing) -> Self {
         Self(Mutex::new(Instant::now() + Duration::from_millis(timing.election_max_ms) * ELECTIONS))
     }
@@ -40,8 +40,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_candidate_that_is_ahead_waits_for_a_leader_or_some_seconds() {
-        let [led, alone] = [(); 2].map(|()| Caution::new(Timing::default()));
-        let refuses = |caution: &Caution| [7, 8].map(|last| caution.refuses(Some(last), Some(7)));
+        let [led, alone] = [(); 2].map(|()| VoteDelay::new(Timing::default()));
+        let refuses =
+            |vote_delay: &VoteDelay| [7, 8].map(|last| vote_delay.refuses(Some(last), Some(7)));
         led.end();
         tokio::time::advance(Duration::from_secs(3)).await;
         assert_eq!((refuses(&led), refuses(&alone)), ([false, false], [false, true]));

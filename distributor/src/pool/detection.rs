@@ -1,4 +1,4 @@
-//! Reports the outcomes of requests to the [judge](crate::judge), and probes the peers that it avoids.
+//! Reports the outcomes of requests to the [judge](crate::outliers), and probes the peers that it avoids.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use torus_blockstore::{Complaint, LARGE_TRANSFER, PeerId, VolumeId};
 use torus_metadata_core::Peer;
 
 use super::Shared;
-use crate::judge::{Likeness, Probe, Ticket, Verdict, Work, is_much_longer};
+use crate::outliers::{Avoidance, Likeness, Probe, Ticket, Work, is_much_longer};
 use crate::peers::REQUEST_TIMEOUT;
 use crate::{Health, PeerError, Refusal, Request, Response};
 
@@ -19,7 +19,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const LARGE_PROBE: usize = 16;
 const LARGE_EVERY: usize = 5;
 
-/// A request that the judge counts as open.
+/// A request that the detector counts as open.
 struct Timed {
     shared: Arc<Shared>,
     peer: PeerId,
@@ -36,10 +36,10 @@ impl Timed {
 
 impl Drop for Timed {
     fn drop(&mut self) {
-        let mut judge = self.shared.judge.lock();
+        let mut outliers = self.shared.outliers.lock();
         match self.does_time_count {
-            true => judge.answered(self.peer, self.ticket, Instant::now()),
-            false => judge.abandoned(self.peer, self.ticket),
+            true => outliers.answered(self.peer, self.ticket, Instant::now()),
+            false => outliers.abandoned(self.peer, self.ticket),
         }
     }
 }
@@ -60,7 +60,7 @@ impl Shared {
         };
         let answer = self.peers.request(peer, request);
         let timed = work.map(|work| {
-            let ticket = self.judge.lock().sent(peer, work, Instant::now());
+            let ticket = self.outliers.lock().sent(peer, work, Instant::now());
             // A read that is dropped was too slow for its caller.
             Timed { shared: Arc::clone(self), peer, ticket, does_time_count: work == Work::Read }
         });
@@ -69,31 +69,31 @@ impl Shared {
 
     /// How long a read from the peer would take now.
     pub(super) fn read_wait(&self, peer: PeerId) -> Duration {
-        self.judge.lock().read_wait(peer, Instant::now())
+        self.outliers.lock().read_wait(peer, Instant::now())
     }
 
     pub(super) fn avoid_slow(self: &Arc<Self>) {
-        let slow = self.judge.lock().find_slow(&self.alike(), Instant::now());
+        let slow = self.outliers.lock().find_slow(&self.alike(), Instant::now());
         // Without a comparable peer, nothing could rule out this host's link as the cause.
         for peer in slow.into_iter().filter(|peer| !self.equals(*peer).is_empty()) {
-            self.avoid(peer, Verdict::Suspect, "it is much slower than others");
+            self.avoid(peer, Avoidance::Suspect, "it is much slower than others");
         }
     }
 
     pub(super) fn avoid_if_silent(self: &Arc<Self>, peer: PeerId) {
-        if self.judge.lock().is_silent(peer, &self.alike(), Instant::now()) {
-            self.avoid(peer, Verdict::Suspect, "it is silent while others answer");
+        if self.outliers.lock().is_silent(peer, &self.alike(), Instant::now()) {
+            self.avoid(peer, Avoidance::Suspect, "it is silent while others answer");
         }
     }
 
     pub(super) fn avoid_after_timeout(self: &Arc<Self>, peer: PeerId) {
-        if !self.judge.lock().is_excused(peer, &self.alike(), Instant::now()) {
-            self.avoid(peer, Verdict::Out, "a request has timed out");
+        if !self.outliers.lock().is_excused(peer, &self.alike(), Instant::now()) {
+            self.avoid(peer, Avoidance::Out, "a request has timed out");
         }
     }
 
-    pub(super) fn avoid(self: &Arc<Self>, peer: PeerId, verdict: Verdict, reason: &str) {
-        if self.judge.lock().avoid(peer, verdict, Instant::now()) {
+    pub(super) fn avoid(self: &Arc<Self>, peer: PeerId, avoidance: Avoidance, reason: &str) {
+        if self.outliers.lock().avoid(peer, avoidance, Instant::now()) {
             tracing::warn!(%peer, "avoiding a peer, as {reason}");
             tokio::spawn(supervise(Arc::downgrade(self), peer));
         }
@@ -106,11 +106,11 @@ impl Shared {
         let members =
             self.rings.volume(volume, |it| ring.present_in(&it.layout(ring))).unwrap_or_default();
         let health = Arc::clone(&self.peers.health().borrow());
-        let judge = self.judge.lock();
+        let outliers = self.outliers.lock();
         let complaint = |peer| match health.get(&peer)? {
             Health::Down => Some((peer, Complaint::Unreachable)),
-            _ if judge.is_recovering(peer) => Some((peer, Complaint::OnProbation)),
-            _ => judge.is_avoided(peer).then_some((peer, Complaint::Slow)),
+            _ if outliers.is_recovering(peer) => Some((peer, Complaint::OnProbation)),
+            _ => outliers.is_avoided(peer).then_some((peer, Complaint::Slow)),
         };
         members.into_iter().filter_map(complaint).collect()
     }
@@ -133,7 +133,7 @@ impl Shared {
     fn equals(&self, peer: PeerId) -> Vec<PeerId> {
         let mut others = self.rings.current().map(|it| it.ring().present()).unwrap_or_default();
         others.retain(|it| *it != peer && self.alike()(peer, *it) == Some(Likeness::Same));
-        others.retain(|it| self.peers.is_up(*it) && !self.judge.lock().is_avoided(*it));
+        others.retain(|it| self.peers.is_up(*it) && !self.outliers.lock().is_avoided(*it));
         others
     }
 
@@ -176,10 +176,10 @@ async fn supervise(shared: Weak<Shared>, peer: PeerId) {
         sleep(PROBE_INTERVAL).await;
         let Some(shared) = shared.upgrade() else { return };
         if !shared.peers.health().borrow().contains_key(&peer) {
-            return shared.judge.lock().forget(peer);
+            return shared.outliers.lock().forget(peer);
         }
         let probe = shared.probe(peer, turn).await;
-        if shared.judge.lock().probed(peer, probe, Instant::now()) {
+        if shared.outliers.lock().probed(peer, probe, Instant::now()) {
             return tracing::info!(%peer, "the peer has passed its probation");
         }
     }

@@ -5,13 +5,13 @@
 //!
 //! These rules hold by construction. Each has one function that enforces it, so an assertion would only repeat that:
 //! - A write of an old epoch is either in the store before a fence is acknowledged, or rejected: it holds an admission
-//!   while it runs ([`Keeper::admit`]).
-//! - Only a volume's writer can replace a valid sealed copy ([`Keeper::put`]). Without the writer, copies are deleted
-//!   only by [`Keeper::drop_misplaced`], [`Request::Release`] and [`Keeper::drop_deleted`].
+//!   while it runs ([`StoreService::admit`]).
+//! - Only a volume's writer can replace a valid sealed copy ([`StoreService::put`]). Without the writer, copies are deleted
+//!   only by [`StoreService::drop_misplaced`], [`Request::Release`] and [`StoreService::drop_deleted`].
 //! - The reply to a state query for ring version `v` stays valid until this peer changes to another version: a drop holds
 //!   the lock of the version that has confirmed it. So two peers with different rings never both drop a block because the
 //!   other has it.
-//! - While the store is [unchecked](Keeper::hold_until_checked), no writer changes it and no recovery learns of it.
+//! - While the store is [unchecked](StoreService::hold_until_checked), no writer changes it and no recovery learns of it.
 //!
 //! Requests with epoch 0 are repairs by other daemons. They can add missing copies and settle
 //! unsettled ones. They cannot append, delete or fence, restore recently deleted blocks, or use the
@@ -53,7 +53,7 @@ use torus_blockstore::{
 };
 use torus_metadata_core::{Revision, RingVersion};
 
-use crate::condition::{Standing, Usability};
+use crate::condition::{StampState, Usability};
 use crate::counters::StoreCounters;
 use crate::load::ClientLoad;
 use crate::{Refusal, Request, Response, Stall, StateQuery, Status, Usage};
@@ -70,7 +70,7 @@ pub enum Due {
 }
 
 /// Executes requests on the store of a peer.
-pub struct Keeper {
+pub struct StoreService {
     store: Arc<dyn BlockStore>,
     pub(crate) fences: Arc<FenceTable>,
     /// A put claims its block from its check of the store until it is done.
@@ -90,17 +90,17 @@ pub struct Keeper {
     failure: OnceLock<Error>,
     failed: CancellationToken,
     usability: Usability,
-    pub(crate) standing: Standing,
+    pub(crate) stamp_state: StampState,
     pub(crate) client_load: ClientLoad,
     /// The number of times that a copy was sealed or put.
     completed: AtomicU64,
     counters: Mutex<StoreCounters>,
 }
 
-impl Keeper {
+impl StoreService {
     pub fn new(store: Arc<dyn BlockStore>, fences: Arc<FenceTable>) -> Self {
         Self {
-            standing: Standing::new(store.first_stamp(), fences.is_complete()),
+            stamp_state: StampState::new(store.first_stamp(), fences.is_complete()),
             damaged: Mutex::new(damage::saved(&*store)),
             store,
             fences,
@@ -126,7 +126,7 @@ impl Keeper {
     /// Refuses writers and recoveries until a [`PeerSession`](crate::PeerSession) has found out whether the store has gone back
     /// in time. Complete blocks are served meanwhile.
     pub fn hold_until_checked(&self) {
-        self.standing.set_checked(false);
+        self.stamp_state.set_checked(false);
     }
 
     /// A value that changes when blocks are added, deleted or sealed, even if their number stays the same.
@@ -197,13 +197,13 @@ impl Keeper {
             }
             Request::Fetch { block } => {
                 if !matches!(self.store.state(block), Some(BlockState::Sealed(_))) {
-                    self.standing.require_checked()?;
+                    self.stamp_state.require_checked()?;
                 }
                 let copy = content::fetch(&*self.store, block, || self.suspect_once(block))?;
                 now(Response::Fetched(copy))
             }
             Request::SyncedLength(block) => {
-                self.standing.require_checked()?;
+                self.stamp_state.require_checked()?;
                 now(Response::SyncedLength(self.store.synced_length(block)))
             }
             Request::Seal { block, epoch, seal } => self.seal(block, epoch, seal),
@@ -274,7 +274,7 @@ impl Keeper {
             other => other?,
         }
         if append.sync {
-            self.standing.note_promise();
+            self.stamp_state.note_promise();
         }
         Ok((Response::Done, if append.sync { Due::AfterSync } else { Due::Now }))
     }
@@ -319,7 +319,7 @@ impl Keeper {
     fn seal(&self, block: BlockRef, epoch: Epoch, seal: Seal) -> Result<(Response, Due), Refusal> {
         let _admitted = self.admit(block.volume, epoch)?;
         self.store.seal(block, seal).map_err(to_refusal)?;
-        self.standing.note_promise();
+        self.stamp_state.note_promise();
         self.completed.fetch_add(1, Ordering::Release);
         Ok((Response::Done, Due::AfterSync))
     }
@@ -363,12 +363,12 @@ impl Keeper {
         if epoch == REPAIR_EPOCH {
             return Err(Refusal::Invalid);
         }
-        self.standing.require_checked()?;
+        self.stamp_state.require_checked()?;
         let is_new = self.is_unseen_epoch(volume, epoch);
         let newest = self.fences.raise(volume, epoch).map_err(|error| self.refuse(error))?;
         assert!(newest >= epoch, "the fence of volume {volume} stays at {newest}, below {epoch}");
         if is_new {
-            self.standing.note_promise();
+            self.stamp_state.note_promise();
         }
         Ok(newest)
     }
@@ -379,7 +379,7 @@ impl Keeper {
         if epoch == REPAIR_EPOCH {
             return Ok(None);
         }
-        self.standing.require_checked()?;
+        self.stamp_state.require_checked()?;
         if self.is_unseen_epoch(volume, epoch) {
             self.fence(volume, epoch)?;
         }
@@ -447,7 +447,7 @@ impl Keeper {
             counted_revision: status.counted_revision.or(Some(Revision(0))),
             sustained_sync_micros: Some(self.timers.syncs.lock().sustained_micros(Instant::now())),
             sustained_read_micros: self.timers.reads.lock().sustained_micros(Instant::now()),
-            is_unchecked: self.standing.require_checked().is_err(),
+            is_unchecked: self.stamp_state.require_checked().is_err(),
             growth_per_day: blocks.map(|blocks| blocks.saturating_mul(block_size)),
             ..status
         }

@@ -18,7 +18,7 @@ use super::framing::intact_len;
 use super::options::{first_wal, with_kind};
 use crate::small_file::if_present;
 
-pub(super) struct Keeper {
+pub(super) struct FileGuard {
     acknowledged: AcknowledgedFile,
     /// The files that RocksDB needs.
     seen: Mutex<BTreeMap<Name, Seen>>,
@@ -33,7 +33,7 @@ struct Seen {
     has_spare: bool,
 }
 
-impl Keeper {
+impl FileGuard {
     /// Must be called before RocksDB changes anything, so that a torn manifest is never without a record.
     pub(super) fn new(lock: Lock) -> io::Result<Self> {
         let acknowledged = AcknowledgedFile::open(lock.dir())?;
@@ -86,7 +86,7 @@ impl Keeper {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for FileGuard {
     fn drop(&mut self) {
         if let Err(error) = self.acknowledged.sync() {
             tracing::warn!(%error, "cannot record the end of the Raft log");

@@ -12,12 +12,12 @@ const TENTATIVE_MS: u64 = 10_000;
 
 /// The problems that a daemon has seen lately. Its times are those of a monotonic clock.
 #[derive(Debug, Default)]
-pub struct Sightings {
+pub struct PendingAlerts {
     /// The least severity that the receiver wants. `None`: warnings.
     pub severity: Option<Severity>,
     /// The hosts that are in maintenance.
     pub silenced: BTreeSet<String>,
-    pub(super) seen: BTreeMap<Key, Sighting>,
+    pub(super) seen: BTreeMap<Key, PendingAlert>,
     /// Since when all looks have shown the whole cluster.
     complete_since_ms: Option<u64>,
     /// Whether that has lasted for the delay.
@@ -25,7 +25,7 @@ pub struct Sightings {
 }
 
 #[derive(Debug)]
-pub(super) struct Sighting {
+pub(super) struct PendingAlert {
     pub(super) entry: Entry,
     /// Whether it has lasted, and concerns the receiver. Other problems are not told, but they have not ended either.
     pub(super) is_due: bool,
@@ -36,12 +36,12 @@ pub(super) struct Sighting {
     gone_ms: Option<u64>,
 }
 
-impl Sightings {
+impl PendingAlerts {
     /// Notes one look at the cluster. The start of a problem, a change of its impact and its end count after `after_ms`.
     pub fn note(&mut self, problems: &[Problem], is_complete: bool, now_ms: u64, after_ms: u64) {
         let has_lasted = |since_ms: u64| now_ms - since_ms >= after_ms;
-        for sighting in self.seen.values_mut() {
-            sighting.gone_ms.get_or_insert(now_ms);
+        for alert in self.seen.values_mut() {
+            alert.gone_ms.get_or_insert(now_ms);
         }
         let (wanted, muted) = problems
             .iter()
@@ -60,10 +60,12 @@ impl Sightings {
                 }
             }
             let is_due = has_lasted(first_ms) && wanted.contains_key(&key);
-            self.seen
-                .insert(key, Sighting { entry, is_due, first_ms, changed_ms: None, gone_ms: None });
+            self.seen.insert(
+                key,
+                PendingAlert { entry, is_due, first_ms, changed_ms: None, gone_ms: None },
+            );
         }
-        self.seen.retain(|_, sighting| !sighting.gone_ms.is_some_and(has_lasted));
+        self.seen.retain(|_, alert| !alert.gone_ms.is_some_and(has_lasted));
         self.complete_since_ms = self.complete_since_ms.or(Some(now_ms)).filter(|_| is_complete);
         self.is_conclusive = self.complete_since_ms.is_some_and(has_lasted);
     }

@@ -6,7 +6,7 @@ use torus_blockstore::field::encode;
 use torus_blockstore::{BlockRef, BlockState, BlockStore};
 use torus_metadata_core::StoreReport;
 
-use super::Keeper;
+use super::StoreService;
 use crate::Refusal;
 use crate::protocol::LIST_MAX;
 
@@ -28,7 +28,7 @@ pub(super) fn saved(store: &dyn BlockStore) -> BTreeMap<BlockRef, Damage> {
     store.saved_damage().into_iter().map(|name| (name, Damage::Here)).collect()
 }
 
-impl Keeper {
+impl StoreService {
     /// The copies and pieces that could not be repaired.
     pub(crate) fn damaged_names(&self) -> Vec<BlockRef> {
         self.damaged.lock().keys().copied().collect()

@@ -27,29 +27,34 @@ fn problem(letter: char, extent: u64) -> Option<Problem> {
 /// Each word is a look, ten seconds after the last: its [problems](problem), `!` for a new leader, `m` while host 1 is in
 /// maintenance, `O` for an outage, and an extent after `=`. Returns the messages.
 fn run(severity: Option<Severity>, looks: &str) -> Vec<String> {
-    let (mut ledger, mut sightings) = (Ledger::default(), Sightings::default());
+    let (mut delivery, mut pending) = (DeliveryState::default(), PendingAlerts::default());
     let mut messages = Vec::new();
     for (now_ms, look) in (0..).step_by(10_000).zip(looks.split_whitespace()) {
         let (look, extent) = look.split_once('=').unwrap_or((look, "0"));
         if look.contains('!') {
-            sightings = Sightings::default();
+            pending = PendingAlerts::default();
         }
         if look.contains('O') {
-            ledger.announce(Entry::new("O".into(), String::new(), Severity::Critical, "O".into()));
+            delivery.announce(Entry::new(
+                "O".into(),
+                String::new(),
+                Severity::Critical,
+                "O".into(),
+            ));
         }
-        sightings.severity = severity;
-        sightings.silenced = look.matches('m').map(|_| "1".to_owned()).collect();
+        pending.severity = severity;
+        pending.silenced = look.matches('m').map(|_| "1".to_owned()).collect();
         let problems: Vec<_> =
             look.chars().filter_map(|letter| problem(letter, extent.parse().unwrap())).collect();
-        sightings.note(&problems, !look.contains(['Q', 'L']), now_ms, 20_000);
-        ledger.note_easing(&sightings);
-        if let Some((news, then)) = ledger.next(&sightings, now_ms) {
+        pending.note(&problems, !look.contains(['Q', 'L']), now_ms, 20_000);
+        delivery.note_easing(&pending);
+        if let Some((news, then)) = delivery.next(&pending, now_ms) {
             let began = news.began.iter().map(|entry| format!("+{}", entry.message));
             let ended = news.ended.iter().map(|entry| format!("-{}", entry.message));
             let text = format!("{}s {}", now_ms / 1000, began.chain(ended).collect::<String>());
             messages
                 .push(text.replace("; this keeps recurring, so the next update is in 30m", "~"));
-            ledger.merge(&ledger.clone(), &then);
+            delivery.merge(&delivery.clone(), &then);
         }
     }
     messages
@@ -138,21 +143,21 @@ fn a_receiver_has_a_least_severity() {
 #[test]
 fn what_does_not_fit_in_a_message_follows_in_the_next() {
     let down = |peer: u8| Problem { subject: peer.to_string(), ..problem('1', 0).unwrap() };
-    let mut sightings = Sightings::default();
-    sightings.note(&(0..99).map(down).collect::<Vec<_>>(), true, 0, 0);
-    let (first, ledger) = Ledger::default().next(&sightings, 0).unwrap();
-    let (second, ledger) = ledger.next(&sightings, 0).unwrap();
+    let mut pending = PendingAlerts::default();
+    pending.note(&(0..99).map(down).collect::<Vec<_>>(), true, 0, 0);
+    let (first, delivery) = DeliveryState::default().next(&pending, 0).unwrap();
+    let (second, delivery) = delivery.next(&pending, 0).unwrap();
     assert_eq!([first.began.len(), second.began.len()], [50, 1]);
-    assert!(ledger.next(&sightings, 0).is_none());
+    assert!(delivery.next(&pending, 0).is_none());
 }
 
 #[test]
 fn a_tentative_problem_waits_briefly_for_its_cause() {
     let silent = [Problem { is_tentative: true, ..problem('1', 0).unwrap() }];
-    let mut sightings = Sightings::default();
+    let mut pending = PendingAlerts::default();
     let is_told = [0, 5000, 10_000].map(|now_ms| {
-        sightings.note(&silent, true, now_ms, 0);
-        Ledger::default().next(&sightings, now_ms).is_some()
+        pending.note(&silent, true, now_ms, 0);
+        DeliveryState::default().next(&pending, now_ms).is_some()
     });
     assert_eq!(is_told, [false, false, true]);
 }
@@ -164,11 +169,11 @@ fn version_0_2_shares_the_ledger() {
     #[derive(Encode, Decode)]
     struct OldLedger(#[n(0)] BTreeMap<Key, OldEntry>, #[n(1)] u64);
 
-    let mut sightings = Sightings::default();
-    sightings.note(problem('1', 0).as_slice(), true, 0, 0);
-    let (news, ledger) = Ledger::default().next(&sightings, 0).unwrap();
-    let old: OldLedger = minicbor::decode(&minicbor::to_vec(ledger).unwrap()).unwrap();
-    let ledger: Ledger = minicbor::decode(&minicbor::to_vec(old).unwrap()).unwrap();
-    assert!(ledger.next(&sightings, 0).is_none());
-    assert_eq!(ledger.reminder(&sightings).unwrap().open, news.began);
+    let mut pending = PendingAlerts::default();
+    pending.note(problem('1', 0).as_slice(), true, 0, 0);
+    let (news, delivery) = DeliveryState::default().next(&pending, 0).unwrap();
+    let old: OldLedger = minicbor::decode(&minicbor::to_vec(delivery).unwrap()).unwrap();
+    let delivery: DeliveryState = minicbor::decode(&minicbor::to_vec(old).unwrap()).unwrap();
+    assert!(delivery.next(&pending, 0).is_none());
+    assert_eq!(delivery.reminder(&pending).unwrap().open, news.began);
 }

@@ -14,8 +14,8 @@ use torus_distributor::{
 use torus_metadata_core::Revision;
 use torus_volume::BlockBits;
 
+use crate::cluster_state::ClusterState;
 use crate::error::Error;
-use crate::situation::Situation;
 use crate::tally::Tally;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,10 +23,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const AT_ONCE: usize = 128;
 
 /// The result of polling the peers for a census.
-pub struct Roll {
+pub struct PeerPoll {
     pub(crate) path: Arc<dyn Peers>,
     pub(crate) revision: Revision,
-    pub situation: Situation,
+    pub situation: ClusterState,
     pub(crate) placer: Placer,
     pub(crate) answers: BTreeMap<PeerId, Answer>,
     /// The peers that are assumed to be down. Their blocks do not count, but can still be read.
@@ -77,7 +77,7 @@ async fn damage_of(path: &dyn Peers, peer: PeerId) -> Option<BlockBits> {
     }
 }
 
-impl Roll {
+impl PeerPoll {
     /// The same poll for a cluster in which these peers are down.
     #[must_use]
     pub fn without(mut self, peers: &[PeerId]) -> Self {

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use torus_blockstore::{BlockRef, BlockState, Seal};
 use torus_metadata_core::RingVersion;
 
-use super::{Due, Keeper};
+use super::{Due, StoreService};
 use crate::{Refusal, Response, Usage};
 
-impl Keeper {
+impl StoreService {
     /// The names of the local copy and the local pieces of a block.
     pub(crate) fn local_parts(&self, block: BlockRef) -> impl Iterator<Item = BlockRef> {
         block.parts().filter(|name| self.store.state(*name).is_some())

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
-use super::Roaming;
+use super::ThreadMigration;
 
 pub(crate) trait Socket:
     AsyncRead + AsyncWrite + AsFd + Unpin + Send + Sized + 'static
@@ -41,18 +41,18 @@ pub(crate) struct Movable<S> {
     stream: S,
     /// The descriptor from before the first move. The siblings of the connection watch it.
     first: Option<OwnedFd>,
-    roaming: Arc<Roaming>,
+    migration: Arc<ThreadMigration>,
     moves: u64,
 }
 
 impl<S: Socket> Movable<S> {
-    pub(crate) fn new(stream: S, roaming: &Arc<Roaming>) -> Self {
-        Self { stream, first: None, roaming: Arc::clone(roaming), moves: 0 }
+    pub(crate) fn new(stream: S, migration: &Arc<ThreadMigration>) -> Self {
+        Self { stream, first: None, migration: Arc::clone(migration), moves: 0 }
     }
 
     /// The stream, on the current runtime.
     fn here(&mut self) -> io::Result<Pin<&mut S>> {
-        let moves = self.roaming.moves.load(Ordering::Relaxed);
+        let moves = self.migration.moves.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.moves, moves) != moves {
             match self.stream.as_fd().try_clone_to_owned().and_then(S::register) {
                 Ok(new) => {

@@ -34,7 +34,7 @@ const GOOD_PROBES: u32 = 5;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Verdict {
+pub(crate) enum Avoidance {
     /// The peer works, but delays the others.
     Suspect,
     /// The peer has failed a request.
@@ -83,7 +83,7 @@ pub(crate) enum Likeness {
 pub(crate) type Alike<'a> = &'a dyn Fn(PeerId, PeerId) -> Option<Likeness>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Judge {
+pub(crate) struct OutlierDetector {
     peers: BTreeMap<PeerId, Record>,
     period_began: Option<Instant>,
 }
@@ -93,7 +93,7 @@ struct Record {
     reads: Gauge,
     writes: Gauge,
     /// The witnesses' highest usual latency in the peer's current period, which is long if it gets few writes.
-    yardstick: Option<Duration>,
+    baseline: Option<Duration>,
     probation: Option<Probation>,
     /// The end and the length of the last probation.
     released: Option<(Instant, Duration)>,
@@ -105,7 +105,7 @@ struct Record {
 
 #[derive(Debug)]
 struct Probation {
-    verdict: Verdict,
+    avoidance: Avoidance,
     /// The time of the last failure, from which the probation is counted.
     last_failure: Instant,
     length: Duration,
@@ -121,7 +121,7 @@ impl Record {
     }
 }
 
-impl Judge {
+impl OutlierDetector {
     pub(crate) fn sent(&mut self, peer: PeerId, work: Work, now: Instant) -> Ticket {
         self.gauge(peer, work).sent(work, now)
     }
@@ -160,8 +160,8 @@ impl Judge {
         };
         let usuals: Vec<_> = self.peers.keys().copied().map(usual).collect();
         let slow = self.peers.iter_mut().zip(usuals).filter_map(|((peer, record), usual)| {
-            record.yardstick = record.yardstick.max(usual);
-            let (mean, usual) = (record.writes.end_period()?, record.yardstick.take()?);
+            record.baseline = record.baseline.max(usual);
+            let (mean, usual) = (record.writes.end_period()?, record.baseline.take()?);
             (mean > TOLERATED.max(slow::FACTOR * usual)).then_some(*peer)
         });
         slow.collect()
@@ -185,13 +185,14 @@ impl Judge {
     }
 
     /// Avoids a peer. Returns whether its probation begins now, so that it must be [probed](Self::probed).
-    pub(crate) fn avoid(&mut self, peer: PeerId, verdict: Verdict, now: Instant) -> bool {
+    pub(crate) fn avoid(&mut self, peer: PeerId, avoidance: Avoidance, now: Instant) -> bool {
         let record = self.peers.entry(peer).or_default();
         let relapse = record.released.filter(|(then, _)| now < *then + PROBATION_MAX);
         let length = relapse.map_or(PROBATION_MIN, |(_, last)| (2 * last).min(PROBATION_MAX));
-        let verdict = record.probation.as_ref().map_or(verdict, |it| it.verdict.max(verdict));
+        let avoidance =
+            record.probation.as_ref().map_or(avoidance, |it| it.avoidance.max(avoidance));
         let probation =
-            Probation { verdict, last_failure: now, length, good_probes: 0, has_worked: false };
+            Probation { avoidance, last_failure: now, length, good_probes: 0, has_worked: false };
         record.probation.replace(probation).is_none()
     }
 
@@ -202,8 +203,8 @@ impl Judge {
         probation.good_probes = if probe == Probe::Good { probation.good_probes + 1 } else { 0 };
         match probe {
             Probe::Failed => (probation.last_failure, probation.has_worked) = (now, false),
-            Probe::Good => (probation.verdict, probation.has_worked) = (Verdict::Suspect, true),
-            Probe::Slow => probation.verdict = Verdict::Suspect,
+            Probe::Good => (probation.avoidance, probation.has_worked) = (Avoidance::Suspect, true),
+            Probe::Slow => probation.avoidance = Avoidance::Suspect,
         }
         let is_over = probation.good_probes >= GOOD_PROBES
             && probation.last_failure + probation.length <= now;
@@ -249,11 +250,11 @@ impl Judge {
     }
 
     /// The avoided peers. Those without a good probe since their failure come first, then the most recently failed.
-    pub(crate) fn avoided(&self) -> Vec<(PeerId, Verdict)> {
+    pub(crate) fn avoided(&self) -> Vec<(PeerId, Avoidance)> {
         let all = self.peers.iter().filter_map(|(peer, it)| Some((*peer, it.probation.as_ref()?)));
         let mut all: Vec<_> = all.collect();
         all.sort_by_key(|(_, it)| (it.has_worked, Reverse(it.last_failure)));
-        all.into_iter().map(|(peer, it)| (peer, it.verdict)).collect()
+        all.into_iter().map(|(peer, it)| (peer, it.avoidance)).collect()
     }
 
     fn gauge(&mut self, peer: PeerId, work: Work) -> &mut Gauge {
