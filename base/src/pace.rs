@@ -99,7 +99,8 @@ impl Pacer {
             return step.await;
         }
         sleep_until(turn.unwrap_or_else(Instant::now)).await;
-        let (began, mut step) = (Instant::now(), pin!(step));
+        let began = Instant::now();
+        let mut step = pin!(step);
         let quick = timeout(rest_max, &mut step).await;
         let took = began.elapsed();
         *turn = Some(

@@ -94,7 +94,8 @@ impl FenceTable {
     pub fn open(identity: &PeerIdentity) -> Result<Self, Error> {
         let names = [identity.has(DataFile::Fences)?, identity.has(DataFile::FormerFences)?];
         let file = if names == [true, false] { DataFile::Fences } else { DataFile::FormerFences };
-        let (disk, path) = (identity.disk(), identity.path(file));
+        let disk = identity.disk();
+        let path = identity.path(file);
         let table = Self::at(Some((Arc::clone(disk), path.clone())));
         let read = match names {
             [false, false] => Err(Error::missing(path)),
@@ -136,7 +137,8 @@ impl FenceTable {
         let mut fences = self.fences.lock();
         let fence = fences.entry(volume).or_default();
         assert!(fence.admitted.is_empty(), "volume {volume} is written to");
-        (fence.newest, fence.durable) = (fence.newest.max(epoch), fence.durable.max(epoch));
+        fence.newest = fence.newest.max(epoch);
+        fence.durable = fence.durable.max(epoch);
     }
 
     /// Writes the whole table to a new file. It counts as complete from then on.
@@ -271,12 +273,14 @@ impl Log {
     /// Replaces the file with a new one that holds `epochs`.
     fn replace(&mut self, epochs: &BTreeMap<VolumeId, Epoch>) -> Result<(), Error> {
         let Some((disk, path)) = &self.place else { return Ok(()) };
-        let (temporary, dir) = (temporary_path(path), path.parent().unwrap_or(Path::new(".")));
+        let temporary = temporary_path(path);
+        let dir = path.parent().unwrap_or(Path::new("."));
         disk.remove(&temporary).map_err(Error::io("remove", &temporary))?;
         write_file(&**disk, &temporary, &encode(epochs))?;
         let file = disk.open(&temporary).map_err(Error::io("open", &temporary))?;
         disk.rename(&temporary, path).map_err(Error::io("rename", &temporary))?;
-        (self.file, self.records) = (Some(file), epochs.len() as u64);
+        self.file = Some(file);
+        self.records = epochs.len() as u64;
         // Until the directory is synced, a crash could bring back the old file.
         let synced = disk.sync_dir(dir);
         self.poisoned = synced.is_err();

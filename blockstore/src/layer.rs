@@ -85,7 +85,9 @@ impl BlockSet {
 
     /// Decodes the result of [`encode`](Self::encode). `None` if the bytes are not a block set.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let (mut layers, mut blocks, mut crcs) = (Vec::new(), Vec::new(), None);
+        let mut layers = Vec::new();
+        let mut blocks = Vec::new();
+        let mut crcs = None;
         while !bytes.is_empty() {
             let (head, rest) = bytes.split_at_checked(HEAD)?;
             let (data, rest) = rest.split_at_checked(u32_at(head, 4) as usize)?;

@@ -119,7 +119,8 @@ impl Mfile {
         let has_log = files.format >= StoreFormat::IntentLog;
         let mut log = has_log.then(|| replay_log(&identity, &files, &pieces)).transpose()?;
         if let Some(grown) = files::resize(&identity, &files, options)? {
-            (files, log) = (grown, None);
+            files = grown;
+            log = None;
         }
         let Content { mut index, may_hide_blocks } = recover(&files, &pieces)?;
         index.records_synced_lengths = files.format >= StoreFormat::SyncedLengths;
@@ -368,7 +369,8 @@ impl BlockStore for Mfile {
         let crc = joined_crc(entry.crc, crc, data.len());
         let block_size = self.geometry.block_size;
         let padding = padding(entry.written, entry.in_new_slot, offset..length, block_size);
-        let (file, position) = (&*self.data, self.position(entry.slot, offset));
+        let file = &*self.data;
+        let position = self.position(entry.slot, offset);
         let is_last = block_size - length < 2 * PAGE;
         let written = match (is_direct, is_last) {
             (true, true) => file.write_direct_padded_at(position, data, padding as usize),

@@ -182,7 +182,8 @@ pub trait BlockPool: Send + Sync + 'static {
 
     /// How safe the blocks of `volume` are under `placement`. By default, each peer counts as a host.
     fn protection(&self, volume: VolumeId, placement: Placement) -> PoolFuture<Protection> {
-        let (inode, index) = (INodeIndex(0), BlockIndex(0));
+        let inode = INodeIndex(0);
+        let index = BlockIndex(0);
         let peers =
             self.peers_of(BlockRef { volume, kind: BlockKind::Data, inode, index }, placement);
         let wanted = self.replication(volume) as usize;

@@ -25,7 +25,9 @@ pub(crate) fn restore_tables(identity: &PeerIdentity) -> Result<(), Error> {
             tracing::warn!("{} is missing; restoring it", identity.path(table).display());
             link(identity, spare, table)?;
         } else if identity.inode(table)? != identity.inode(spare)? {
-            let (disk, path, dir) = (identity.disk(), identity.path(spare), identity.block_dir());
+            let disk = identity.disk();
+            let path = identity.path(spare);
+            let dir = identity.block_dir();
             let are_equal = are_equal(&**disk, &identity.path(table), &path);
             if !are_equal.map_err(Error::io("compare", &path))? {
                 let what =
@@ -41,14 +43,16 @@ pub(crate) fn restore_tables(identity: &PeerIdentity) -> Result<(), Error> {
 }
 
 fn are_equal(disk: &dyn Disk, one: &Path, other: &Path) -> io::Result<bool> {
-    let (one, other) = (disk.open(one)?, disk.open(other)?);
+    let one = disk.open(one)?;
+    let other = disk.open(other)?;
     let length = one.length()?;
     if length != other.length()? {
         return Ok(false);
     }
     for offset in (0..length).step_by(PART) {
         let count = usize::try_from(length - offset).map_or(PART, |rest| rest.min(PART));
-        let (mut ones, mut others) = (vec![0; count], vec![0; count]);
+        let mut ones = vec![0; count];
+        let mut others = vec![0; count];
         one.read_at(offset, &mut ones)?;
         other.read_at(offset, &mut others)?;
         if ones != others {
@@ -69,7 +73,9 @@ pub(crate) fn has_any_name(identity: &PeerIdentity, file: DataFile) -> Result<bo
 
 /// Durably creates the hard link `name` to `file`. An existing file of that name is moved aside.
 pub(crate) fn link(identity: &PeerIdentity, file: DataFile, name: DataFile) -> Result<(), Error> {
-    let (disk, path, dir) = (identity.disk(), identity.path(name), identity.block_dir());
+    let disk = identity.disk();
+    let path = identity.path(name);
+    let dir = identity.block_dir();
     if identity.has(name)? {
         disk.rename(&path, &path.with_extension("replaced")).map_err(Error::io("rename", &path))?;
     }

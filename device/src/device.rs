@@ -185,7 +185,8 @@ impl Device {
     pub async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), Error> {
         // The volume keeps written data in memory for a while, and a small slice would keep the
         // whole receive buffer.
-        let (small, length) = (data.len() <= COPIED, data.len() as u64);
+        let small = data.len() <= COPIED;
+        let length = data.len() as u64;
         let data = if small { Bytes::copy_from_slice(&data) } else { data };
         let write = || self.store_sparse(offset, data, fua);
         self.gate()?.pass(Operation::Write, length, write).await
@@ -311,7 +312,8 @@ impl Device {
             0 => self.zero(offset, data.len() as u64, fua).await,
             length if length == data.len() => self.store(offset, data, fua).await,
             length => {
-                let (start, end) = (offset + head as u64, offset + (head + length) as u64);
+                let start = offset + head as u64;
+                let end = offset + (head + length) as u64;
                 // The volume gets all three before the next request of the client.
                 let parts = try_join3(
                     self.zero(offset, head as u64, fua),

@@ -104,7 +104,8 @@ impl Opener {
     }
 
     async fn open_once(&self, name: &str) -> Result<Volume, OpenError> {
-        let (services, options) = (self.services.clone(), self.options.clone());
+        let services = self.services.clone();
+        let options = self.options.clone();
         match name.parse() {
             Ok(Source::Volume(name)) => open(services, &name, options).await,
             Ok(Source::Snapshot(SnapshotName { volume, snapshot })) => {
@@ -148,7 +149,8 @@ impl Opener {
         if self.options.journal.is_none() || failed.is_snapshot() {
             return Err(None);
         }
-        let (mut last, began) = (String::new(), Instant::now());
+        let mut last = String::new();
+        let began = Instant::now();
         loop {
             let handed_over = was_handed_over.then(|| failed.epoch());
             let options = Options { handed_over, must_be_whole: false, ..self.options.clone() };
@@ -335,8 +337,9 @@ async fn keep_listed(
     volume: Arc<Volume>,
     signals: Signals,
 ) -> Result<(), Error> {
-    let (meta, options, id) =
-        (Arc::clone(&opener.services.meta), opener.options.clone(), volume.id());
+    let meta = Arc::clone(&opener.services.meta);
+    let options = opener.options.clone();
+    let id = volume.id();
     let ended = CancellationToken::new();
     let listing = async {
         if options.is_shared {
@@ -357,7 +360,8 @@ async fn keep(
     mut volume: Arc<Volume>,
     signals: Signals,
 ) -> Result<(), Error> {
-    let (Signals { state, is_needed, closing }, view) = (signals, &opener.services.view);
+    let Signals { state, is_needed, closing } = signals;
+    let view = &opener.services.view;
     loop {
         let handed_over = async {
             handover::wanted(view, volume.id()).await;

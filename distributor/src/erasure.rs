@@ -25,7 +25,8 @@ pub(crate) type Sources = BTreeMap<Piece, Bytes>;
 pub(crate) fn cut(code: ErasureCode, content: &[u8], block_size: u32) -> Option<Vec<Bytes>> {
     let mut padded = vec![0; block_size as usize];
     padded.get_mut(..content.len())?.copy_from_slice(content);
-    let (mut padded, size) = (Bytes::from(padded), code.piece_size(block_size) as usize);
+    let mut padded = Bytes::from(padded);
+    let size = code.piece_size(block_size) as usize;
     let mut pieces: Vec<Bytes> = (0..code.data()).map(|_| padded.split_to(size)).collect();
     let parity = reed_solomon_simd::encode(code.data(), code.parity(), &pieces).ok()?;
     pieces.extend(parity.into_iter().map(Bytes::from));
@@ -51,7 +52,8 @@ pub(crate) fn decode(wanted: Piece, sources: &Sources) -> Option<Bytes> {
     }
     let factors = factors(wanted, sources.keys().copied().collect())?;
     let length = sources.values().next()?.len();
-    let (engine, logarithms) = (DefaultEngine::new(), &tables::get_exp_log().log);
+    let engine = DefaultEngine::new();
+    let logarithms = &tables::get_exp_log().log;
     let mut sum: Vec<Chunk> = vec![[0; _]; length / size_of::<Chunk>()];
     let mut term = sum.clone();
     for (source, factor) in sources.values().zip(factors).filter(|(_, factor)| *factor != 0) {
@@ -79,7 +81,8 @@ fn factors(wanted: Piece, sources: Vec<Piece>) -> Option<Vec<GfElement>> {
 /// Decodes chunks in which source `n` has a 1 as its element `n`, and zeros otherwise.
 fn find_factors(wanted: Piece, sources: &[Piece]) -> Option<Vec<GfElement>> {
     let code = wanted.code();
-    let (mut data, mut parity) = (Vec::new(), Vec::new());
+    let mut data = Vec::new();
+    let mut parity = Vec::new();
     for (at, source) in sources.iter().enumerate() {
         let mut unit: Chunk = [0; _];
         unit[at] = 1;

@@ -59,7 +59,8 @@ pub(crate) async fn gather<T, F: Future<Output = Result<T, Miss>>>(
 ) -> Result<Vec<T>, Miss> {
     let mut attempts = attempts.into_iter();
     let mut running: FuturesUnordered<F> = attempts.by_ref().take(needed).collect();
-    let (mut found, mut silent) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut silent = None;
     while found.len() < needed {
         tokio::select! {
             biased;

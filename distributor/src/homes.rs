@@ -28,7 +28,8 @@ impl HomePlanner<'_> {
         let fill = |layout: &Layout, bytes| {
             self.fill(self.ring.members_on(host, layout), promised + bytes)
         };
-        let (lacking, has_cold_data) = (self.lacking(volume), volume.classes.has_cold_data());
+        let lacking = self.lacking(volume);
+        let has_cold_data = volume.classes.has_cold_data();
         // The metadata does not say how much data is young, so assume a tenth if there is cold data.
         let young =
             fill(&volume.layout(self.ring), if has_cold_data { lacking / 10 } else { lacking });
@@ -47,7 +48,8 @@ impl HomePlanner<'_> {
         &self,
         volumes: impl Iterator<Item = &'v Volume>,
     ) -> BTreeMap<VolumeId, Option<String>> {
-        let (mut promised, mut moves) = (BTreeMap::new(), BTreeMap::new());
+        let mut promised = BTreeMap::new();
+        let mut moves = BTreeMap::new();
         for (volume, host) in volumes.filter_map(|it| Some((it, it.wanted_home()?))) {
             let promised = promised.entry(host).or_default();
             if self.has_room(host, volume, *promised) {
@@ -61,7 +63,8 @@ impl HomePlanner<'_> {
     /// Picks the largest client-following volume of each overfull host, if others have more room. Single copies stay.
     pub fn release<'v>(&self, volumes: impl Iterator<Item = &'v Volume>) -> BTreeSet<VolumeId> {
         let burdens = |volume: &'v Volume| {
-            let (host, layout) = (volume.home_host()?, volume.layout(self.ring));
+            let host = volume.home_host()?;
+            let layout = volume.layout(self.ring);
             let here = self.fill(self.ring.members_on(host, &layout), 0)?;
             let others =
                 self.ring.members.iter().filter(|it| it.suits(&layout) && it.host() != host);
@@ -76,7 +79,8 @@ impl HomePlanner<'_> {
 
     /// Bytes of a volume that a new home does not have yet.
     fn lacking(&self, volume: &Volume) -> u64 {
-        let (hosts, copies) = (self.hosts(volume).max(1), volume.copies(self.ring).into());
+        let hosts = self.hosts(volume).max(1);
+        let copies = volume.copies(self.ring).into();
         stored(volume) / hosts * (hosts + 1).saturating_sub(copies)
     }
 
@@ -94,7 +98,8 @@ impl HomePlanner<'_> {
 
     /// The filled fraction of the usable space of `members` after adding `more` bytes. `None` if none answers.
     fn fill<'m>(&self, members: impl Iterator<Item = &'m RingMember>, more: u64) -> Option<f64> {
-        let (mut room, mut usable) = (0.0, 0.0);
+        let mut room = 0.0;
+        let mut usable = 0.0;
         for usage in members.filter_map(|it| self.usages.get(&it.peer)) {
             room += usage.room() as f64;
             usable += Usage { used_blocks: 0, ..*usage }.room() as f64;

@@ -53,7 +53,8 @@ impl ClientLoad {
     }
 
     fn look(&self, seen: &mut Seen, share: u32) -> u64 {
-        let (total, now) = (self.waited_micros.load(Ordering::Relaxed), Instant::now());
+        let total = self.waited_micros.load(Ordering::Relaxed);
+        let now = Instant::now();
         let waited = Duration::from_micros(
             total.wrapping_sub(std::mem::replace(&mut seen.waited_micros, total)),
         );

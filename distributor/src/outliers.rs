@@ -161,7 +161,8 @@ impl OutlierDetector {
         let usuals: Vec<_> = self.peers.keys().copied().map(usual).collect();
         let slow = self.peers.iter_mut().zip(usuals).filter_map(|((peer, record), usual)| {
             record.baseline = record.baseline.max(usual);
-            let (mean, usual) = (record.writes.end_period()?, record.baseline.take()?);
+            let mean = record.writes.end_period()?;
+            let usual = record.baseline.take()?;
             (mean > TOLERATED.max(slow::FACTOR * usual)).then_some(*peer)
         });
         slow.collect()

@@ -35,7 +35,8 @@ impl PathProber {
     /// Creates the prober for the daemon at `address`.
     pub fn new(identity: Identity, address: &str, view: View) -> Self {
         view.start();
-        let (host, paths) = (host_of(address).to_owned(), BTreeMap::new());
+        let host = host_of(address).to_owned();
+        let paths = BTreeMap::new();
         Self { identity, host, view, paths, next: Instant::now(), level: FeatureLevel(0) }
     }
 

@@ -221,8 +221,8 @@ impl BlockPool for Distributor {
     }
 
     fn fetch(&self, peer: PeerId, block: BlockRef) -> PoolFuture<Option<(BlockState, Bytes)>> {
-        let (shared, answer) =
-            (Arc::clone(&self.shared), self.shared.peers.request(peer, Request::Fetch { block }));
+        let shared = Arc::clone(&self.shared);
+        let answer = self.shared.peers.request(peer, Request::Fetch { block });
         Box::pin(async move {
             match answer.await {
                 // The log of restored metadata can contain blocks that have become cold since, or were deleted.

@@ -87,9 +87,11 @@ impl PeerServer {
     ) -> std::io::Result<Self> {
         let service = Arc::new(StoreService::new(store, fences));
         let syncer = Syncer::start(Arc::clone(&service))?;
-        let (runtime, stop) = (Handle::current(), service.failed().child_token());
+        let runtime = Handle::current();
+        let stop = service.failed().child_token();
         let traffic = Default::default();
-        let (reads, view) = (Mutex::new(ReadQueue::new()), OnceLock::new());
+        let reads = Mutex::new(ReadQueue::new());
+        let view = OnceLock::new();
         let inner = Inner { identity, service, syncer, reads, view, runtime, traffic, stop };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -231,7 +233,8 @@ impl PeerServer {
 
     /// Executes a request and sends its reply. Returns how long the execution has taken.
     fn execute_and_send(&self, request: Request, responder: Responder) -> Duration {
-        let (outbox, began) = (responder.outbox(), Instant::now());
+        let outbox = responder.outbox();
+        let began = Instant::now();
         self.execute(request, responder);
         let took = began.elapsed();
         self.inner.syncer.begin();

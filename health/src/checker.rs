@@ -105,7 +105,9 @@ impl VolumeChecker {
                 .ring(None)
                 .await?
                 .ok_or(torus_metadata_core::Error::from(Refusal::NotInitialised))?;
-            let (path, placer, leaving) = (Arc::clone(&self.path), Placer::new(&ring), [].into());
+            let path = Arc::clone(&self.path);
+            let placer = Placer::new(&ring);
+            let leaving = [].into();
             Ok(PeerPoll {
                 path,
                 revision,
@@ -156,9 +158,11 @@ impl VolumeChecker {
         count: &'a Count,
     ) -> BoxFuture<'a, Result<Findings, Error>> {
         Box::pin(async move {
-            let (volume, mut census) = (family.volume(), count.census.clone());
+            let volume = family.volume();
+            let mut census = count.census.clone();
             let log = if volume.lock.is_some() { LostLog::Unmapped } else { LostLog::Cut };
-            let (blocks, log) = (count.lost.len(), count.is_log_broken.then_some(log));
+            let blocks = count.lost.len();
+            let log = count.is_log_broken.then_some(log);
             if census.lost != 0 && (count.lost.is_empty() || !poll.is_complete()) {
                 // Which pages of the lost blocks are readable can be determined only while all peers answer.
                 let mut loss = volume.loss().cloned();
@@ -209,8 +213,8 @@ impl VolumeChecker {
         family: &mut Family,
     ) -> Result<Option<Count>, Error> {
         let (mut needs, mut log) = self.needs(poll, family).await?;
-        let (tally, table_error) =
-            (Tally::of(poll, &family.volumes, &needs.blocks).await?, needs.error.clone());
+        let tally = Tally::of(poll, &family.volumes, &needs.blocks).await?;
+        let table_error = needs.error.clone();
         let mut is_cut = LogEnd { poll, volume: family.volume(), needs: &log }.is_cut().await?;
         if !tally.flawed.is_empty() || table_error.is_some() || is_cut {
             let before = family.clone();

@@ -108,8 +108,10 @@ impl ClusterState {
     }
 
     fn capacity(&self, volume: &Volume) -> Capacity {
-        let (domains, layout) = (Domains::of(&self.ring), volume.layout(&self.ring));
-        let (copies, all) = (layout.copies as usize, self.ring.present_in(&layout));
+        let domains = Domains::of(&self.ring);
+        let layout = volume.layout(&self.ring);
+        let copies = layout.copies as usize;
+        let all = self.ring.present_in(&layout);
         let (up, mut missed): (Vec<_>, Vec<_>) =
             all.iter().partition(|peer| self.up.contains(peer));
         let found = domains.spread(&up, copies);
@@ -146,8 +148,10 @@ impl ClusterState {
     }
 
     fn shortages(&self, volume: &Volume, domains: &Domains) -> Vec<Shortage> {
-        let (ring, copies) = (&self.ring, volume.copies(&self.ring) as usize);
-        let (peers, hosts) = (ring.members.len(), domains.hosts(&ring.present()));
+        let ring = &self.ring;
+        let copies = volume.copies(&self.ring) as usize;
+        let peers = ring.members.len();
+        let hosts = domains.hosts(&ring.present());
         let mut all =
             Vec::from_iter((peers < copies).then_some(Shortage::Peers { copies, found: peers }));
         all.extend(

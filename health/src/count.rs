@@ -57,7 +57,8 @@ impl Count {
         // Most pages of a damaged copy are intact, so a block is not lost while a peer with such a copy is down.
         let is_lost = |gap| is_known && (has_remains || gap == Gap::IntactCopy && may_have_loss);
         if !nowhere.is_empty() {
-            (count.census.lost, count.census.remains) = (lost, remains);
+            count.census.lost = lost;
+            count.census.remains = remains;
         }
         for (health, blocks) in flawed {
             if health.is_nowhere && is_lost(health.gap) {
@@ -111,7 +112,8 @@ impl Count {
 
 /// The margin of the blocks that will be written or coded before the next census.
 fn planned(poll: &PeerPoll, volume: &Volume) -> Margin {
-    let (ring, machines) = (poll.placer.ring(), &poll.situation.machines);
+    let ring = poll.placer.ring();
+    let machines = &poll.situation.machines;
     let layout = volume.layout(ring);
     let mut members = ring.present_in(&layout);
     members.retain(|peer| poll.counts(*peer));
@@ -121,6 +123,7 @@ fn planned(poll: &PeerPoll, volume: &Volume) -> Margin {
         .unwrap_or_default()
         .weakest(Margin { hosts: spare, disks: spare });
     let Some(coding) = volume.classes.coding() else { return of_copies };
-    let (disks, (_, per_host)) = (coding.code.parity(), Candidates::new(ring, &coding).load());
+    let disks = coding.code.parity();
+    let (_, per_host) = Candidates::new(ring, &coding).load();
     of_copies.weakest(Margin { hosts: disks / per_host, disks })
 }

@@ -65,7 +65,8 @@ impl Answer {
 
 /// The damaged blocks of a peer. `None` if it does not list them, which peers before level 10 cannot.
 async fn damage_of(path: &dyn Peers, peer: PeerId) -> Option<BlockBits> {
-    let (mut blocks, mut after) = (BlockBits::default(), None);
+    let mut blocks = BlockBits::default();
+    let mut after = None;
     loop {
         let Ok(Response::Blocks(page)) = path.request(peer, Request::Damaged { after }).await
         else {

@@ -83,7 +83,8 @@ impl Tally {
         placed: &Placed,
         found: &BTreeMap<BlockRef, Vec<Part>>,
     ) -> bool {
-        let (held, machines) = (sound(poll, found, placed.block), &poll.situation.machines);
+        let held = sound(poll, found, placed.block);
+        let machines = &poll.situation.machines;
         let Some(margin) = machines.margin(&held) else { return false };
         let is_as_safe = |places: &[Held]| {
             places == held || machines.margin(places).is_none_or(|it| it.weakest(margin) == it)

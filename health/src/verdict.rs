@@ -67,7 +67,8 @@ pub fn judge<'a>(
 ) -> Vec<VolumeHealth> {
     let mut capacities = Capacities::default();
     let of_volume = |volume: &Volume| {
-        let (mut verdict, capacity) = (VolumeHealth::default(), capacities.of(situation, volume));
+        let mut verdict = VolumeHealth::default();
+        let capacity = capacities.of(situation, volume);
         verdict.add(volume.loss().is_some_and(|loss| !loss.is_acknowledged), Cause::Loss);
         verdict.add(situation.spare_votes.is_none(), Cause::NoMajority);
         verdict.add(situation.is_stale, Cause::Stale);

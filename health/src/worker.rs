@@ -126,7 +126,8 @@ impl CensusTaker<'_> {
             None if !self.scheduler.needs_roll(Instant::now()) => return Ok(None),
             None => self.checker.poll_peers().await.map_err(setback)?,
         };
-        let (began, due) = (Instant::now(), self.scheduler.due(&poll, Instant::now()));
+        let began = Instant::now();
+        let due = self.scheduler.due(&poll, Instant::now());
         if let Some(peer) = self.scheduler.unheard(&poll, began) {
             let why = format!(
                 "it is up, but does not answer this peer: check the network to {}",
@@ -168,10 +169,12 @@ impl CensusTaker<'_> {
         poll: &PeerPoll,
         id: VolumeId,
     ) -> Result<Option<(VolumeId, Findings)>, Error> {
-        let (checker, began) = (self.checker, Instant::now());
+        let checker = self.checker;
+        let began = Instant::now();
         let Some(mut family) = checker.family(id) else { return Ok(None) };
         let Some(count) = checker.count(poll, &mut family).await? else { return Ok(None) };
-        let (volume, mut search) = (family.volume(), checker.findings(poll, &family, &count));
+        let volume = family.volume();
+        let mut search = checker.findings(poll, &family, &count);
         let findings = match timeout(2 * INTERVAL, &mut search).await {
             Ok(Ok(findings)) => findings,
             late => {
@@ -197,14 +200,16 @@ impl CensusTaker<'_> {
             return Ok(());
         }
         let Census { lost, remains, .. } = former.census;
-        let (gap, margin) = (Some(Gap::IntactCopy), Margin::default());
+        let gap = Some(Gap::IntactCopy);
+        let margin = Margin::default();
         let census = Census { gap, margin, lost, remains, ..count.census.clone() };
         self.store(vec![(volume.id, Findings { census, ..former })]).await
     }
 
     /// Records the findings that have changed, and the time of each new state.
     async fn record(&self, counted: Found) -> Result<(), WorkerError> {
-        let (view, now_ms) = (&self.checker.services.view, (self.checker.options.wall_clock)());
+        let view = &self.checker.services.view;
+        let now_ms = (self.checker.options.wall_clock)();
         let Some(situation) = self.situation().await? else { return Ok(()) };
         let news = self.scheduler.news(&view.read(), &situation, counted, now_ms);
         for batch in news.chunks(BATCH) {

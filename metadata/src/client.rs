@@ -199,7 +199,8 @@ impl Client {
         local: Option<Local>,
     ) -> Self {
         let contacts = Mutex::new(Contacts::new(addresses, dial));
-        let (request_ids, renewals) = (RequestIdPool::default(), Renewals::default());
+        let request_ids = RequestIdPool::default();
+        let renewals = Renewals::default();
         let shared = Shared { contacts, request_ids, renewals, local };
         let freshness = Freshness::Linearizable;
         Self {
@@ -234,7 +235,8 @@ impl Client {
                 }
                 _ => self.contacts(|contacts| contacts.order()),
             };
-            let (call, is_offered) = (&call, &AtomicBool::new(false));
+            let call = &call;
+            let is_offered = &AtomicBool::new(false);
             let attempt = |address: String| {
                 let timeout = time_limit.min(end.saturating_duration_since(Instant::now()));
                 async move {

@@ -242,7 +242,8 @@ impl Member {
         let backend = Arc::clone(&self.core) as Arc<dyn Backend>;
         let admin = AdminServer::new(admin::Admin(Arc::clone(&self.core)));
         let replica = Arc::clone(&self.core.replica);
-        let (members, dial) = (self.core.members().into(), self.core.tuning.dial.clone());
+        let members = self.core.members().into();
+        let dial = self.core.tuning.dial.clone();
         let service = server::service(backend, replica, members, dial);
         tonic::service::Routes::new(service).add_service(admin)
     }

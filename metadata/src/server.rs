@@ -93,7 +93,8 @@ impl Metadata for Server {
         let caller = caller(&request);
         let WatchRequest { from, kinds, volumes } = request.into_inner();
         let filter = Filter { kinds, volumes };
-        let (members, replica) = (self.members.clone(), Arc::clone(&self.replica));
+        let members = self.members.clone();
+        let replica = Arc::clone(&self.replica);
         let replies = self.backend.watch(from, filter).map(move |mut item| {
             if let Some(caller) = &caller {
                 // Again for each item, as credentials may be revoked. There is one every two seconds.

@@ -63,7 +63,8 @@ impl Machine {
         if let Some((meta, snapshot)) = self.snapshots.open_current()? {
             let mut body = body(&snapshot.file).map_err(io::Error::other)?;
             self.app.lock().machine.restore(&mut body).map_err(|error| self.note(error))?;
-            (self.applied, self.membership) = (meta.last_log_id, meta.last_membership);
+            self.applied = meta.last_log_id;
+            self.membership = meta.last_membership;
         }
         Ok(())
     }
@@ -145,7 +146,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         meta: &SnapshotMetaOf<TypeConfig>,
         snapshot: SnapshotFile,
     ) -> io::Result<()> {
-        let (app, snapshots, meta) = (self.app.clone(), self.snapshots.clone(), meta.clone());
+        let app = self.app.clone();
+        let snapshots = self.snapshots.clone();
+        let meta = meta.clone();
         let installed = meta.clone();
         // First the state, then the file. openraft relies on neither before this returns. An error
         // in between stops the node, which restarts from the old file.
@@ -183,7 +186,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> io::Result<Built> {
         let state = self.state.lock().take();
         let body = state.ok_or_else(|| io::Error::other("the snapshot is already built"))?;
-        let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
+        let snapshots = self.snapshots.clone();
+        let meta = self.meta.clone();
         let build = move || -> io::Result<Built> {
             snapshots.write(&meta, body)?;
             let (meta, snapshot) = snapshots

@@ -446,7 +446,8 @@ fn start_error(source: Cause) -> Error {
 /// Opens and locks the log of a folder, and reads the identity. Data without an identity is an
 /// error, because the identity is always written first.
 async fn stores(options: &Options) -> Result<Stores, Error> {
-    let (storage, dir) = (options.storage.clone(), options.dir.clone());
+    let storage = options.storage.clone();
+    let dir = options.dir.clone();
     let open = move || {
         let database = Arc::new(Database::open(&*storage, &log_dir(&dir))?);
         let found = database.identity()?;

@@ -70,7 +70,8 @@ impl Space {
                 return;
             }
         };
-        let (was_low, is_low) = (std::mem::replace(known, free) < RESERVE, free < RESERVE);
+        let was_low = std::mem::replace(known, free) < RESERVE;
+        let is_low = free < RESERVE;
         if was_low == is_low {
             return;
         }

@@ -32,7 +32,8 @@ impl Worker for Replayer {
     }
 
     async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
-        let (host, view) = (&self.0, self.0.view());
+        let host = &self.0;
+        let view = self.0.view();
         if run.is_requested() {
             view.catch_up().await?;
         }
@@ -50,13 +51,15 @@ impl Worker for Replayer {
 
 impl Replayer {
     async fn make(&self, services: &Services, volume: &Volume) -> Result<(), WorkerError> {
-        let (name, options) = (&volume.name, self.0.options());
+        let name = &volume.name;
+        let options = self.0.options();
         services.pool.space_reported().await?;
         // A failure is recorded as an incident, because the requester may no longer be waiting.
         if let Some(why) = replay(services, volume, options).await? {
             let message = format!("volume {name} could not be made from the history: {why}");
             tracing::warn!("{message}");
-            let (at_ms, kind) = ((options.wall_clock)(), "replay-failed".to_owned());
+            let at_ms = (options.wall_clock)();
+            let kind = "replay-failed".to_owned();
             let incident = Incident { at_ms, kind, subject: name.clone(), message };
             services.meta.execute(Command::RecordIncident(incident)).await?;
         }

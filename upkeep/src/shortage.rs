@@ -17,7 +17,8 @@ pub(crate) enum Shortage {
 
 impl Shortage {
     pub(crate) fn of(usage: Usage) -> Option<Self> {
-        let (capacity, reserve) = (usage.geometry.capacity_blocks, reserve_blocks(usage.geometry));
+        let capacity = usage.geometry.capacity_blocks;
+        let reserve = reserve_blocks(usage.geometry);
         match usage.free_blocks() {
             free if free <= (capacity / 10).max(reserve + reserve / 2) => Some(Self::Severe),
             free if free <= (capacity / 5).max(2 * reserve) => Some(Self::Mild),
@@ -53,7 +54,8 @@ pub(crate) fn next_to_purge<'a>(
     all: &'a VolumeList,
     stored: &BTreeSet<VolumeId>,
 ) -> Option<&'a Volume> {
-    let (is_freeing, kept) = (stored.iter().any(|id| all.is_deleted(*id)), kept_for_trash(all));
+    let is_freeing = stored.iter().any(|id| all.is_deleted(*id));
+    let kept = kept_for_trash(all);
     let keeps_snapshot = |Parent { volume, snapshot, .. }| {
         stored.contains(&volume) && kept.contains(&(volume, snapshot))
     };

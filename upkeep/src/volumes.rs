@@ -129,8 +129,10 @@ impl ChoreWorker {
         volume: &Volume,
         must_stop: &dyn Fn() -> bool,
     ) -> Result<(), WorkerError> {
-        let (shared, kind) = (&self.shared, self.kind);
-        let (done, mut began) = (self.done.entry(volume.id).or_default(), Instant::now());
+        let shared = &self.shared;
+        let kind = self.kind;
+        let done = self.done.entry(volume.id).or_default();
+        let mut began = Instant::now();
         match kind {
             UpkeepKind::Sweep => in_time(Box::pin(shared.sweep(services, volume))).await?,
             UpkeepKind::Count => in_time(Box::pin(count(services, volume))).await?,
@@ -168,7 +170,8 @@ impl Worker for ChoreWorker {
             host.view().catch_up().await?;
         }
         let due = self.due(run.is_requested());
-        let (mut services, must_stop) = (None, run.stop_signal());
+        let mut services = None;
+        let must_stop = run.stop_signal();
         for id in
             due.ok_or_else(|| WorkerError::postponed("this peer does not count as present"))?
         {
@@ -287,7 +290,8 @@ async fn count(services: &Services, volume: &Volume) -> Result<(), WorkerError> 
         return Err(WorkerError::until_upgraded());
     }
     let usage = snapshot_usage(services, volume).await.map_err(Error::from)?;
-    let (all, own) = (usage.all, usage.own.into_iter().collect());
+    let all = usage.all;
+    let own = usage.own.into_iter().collect();
     services.meta.execute(Command::RecordSpace { volume: volume.id, all, own }).await?;
     Ok(())
 }

@@ -57,7 +57,8 @@ impl Adoption {
 
     pub(crate) fn take_runs(&mut self, runs: NextRuns) {
         let (runs, next) = runs.unzip();
-        (self.runs, self.next) = (runs.unwrap_or_default(), next);
+        self.runs = runs.unwrap_or_default();
+        self.next = next;
     }
 
     /// Changes at most `runs_max` runs. Returns `None` when the map names no source any more.

@@ -121,7 +121,8 @@ impl PageCache {
         let Some(ring) = self.ring.as_ref().filter(|_| content.len() < LARGE) else { return };
         let mut ring = ring.lock();
         for (run, content) in run.pages().zip(content.chunks_exact(PAGE_BYTES)) {
-            let (page, place) = (run.page, (run.block, run.position));
+            let page = run.page;
+            let place = (run.block, run.position);
             ring.put(Entry { page, place, crc: crc32fast::hash(content) }, content);
         }
     }

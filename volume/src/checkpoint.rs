@@ -349,8 +349,9 @@ impl Index {
             self.inodes.remove(name);
         }
         dead.retain(|(name, _)| name.volume == inode.volume);
-        (root.parts, root.tallies, root.patches) =
-            (self.parts.clone(), self.tallies.clone(), self.patches.clone());
+        root.parts = self.parts.clone();
+        root.tallies = self.tallies.clone();
+        root.patches = self.patches.clone();
         let branches =
             self.branches.iter().filter_map(|(branch, state)| Some((*branch, state.place()?)));
         root.branches = branches.collect();
@@ -375,7 +376,8 @@ impl Index {
         let merges = self.inodes.values().filter(|it| is_short(it)).count() >= MERGED_AT_ONCE;
         let mut by_use: Vec<(&INodeRef, &Inode)> = self.inodes.iter().collect();
         by_use.sort_by_key(|(_, inode)| inode.live * 1000 / size(inode).max(1));
-        let (mut chosen, mut rewritten) = (BTreeSet::new(), 0);
+        let mut chosen = BTreeSet::new();
+        let mut rewritten = 0;
         for (name, inode) in by_use {
             let is_wanted = excess > 0 || (merges && is_short(inode));
             // Rewriting a large INode takes several checkpoints.
@@ -419,7 +421,8 @@ impl Index {
                 taken <= most + u64::from(place.length)
             }
         };
-        let (mut leaves_fit, mut parts_fit) = (budget(), budget());
+        let mut leaves_fit = budget();
+        let mut parts_fit = budget();
         let leaves = self.leaves(0, u64::MAX).filter(|(_, place)| is_in(place));
         let branches =
             self.branches.iter().filter(|(_, it)| it.place().as_ref().is_some_and(is_in));

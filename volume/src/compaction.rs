@@ -100,7 +100,8 @@ impl Compactor {
         let _followed = cluster.follow().await?;
         let peers =
             services.pool.all_peers().await.map_err(|source| Error::Peers { source })?.len() as u64;
-        let (block_size, space) = (services.pool.block_size(), services.pool.space(volume.id));
+        let block_size = services.pool.block_size();
+        let space = services.pool.space(volume.id);
         let limits = Limits {
             block_size,
             blocks_min: options.aging.compacted_blocks_min,
@@ -237,7 +238,8 @@ impl Compactor {
     async fn finish(&mut self) -> Result<Forwarding, Error> {
         self.packer.store_pending(true).await?;
         self.store_map().await?;
-        let (volume, sources) = (self.reader.identity.volume, std::mem::take(&mut self.sources));
+        let volume = self.reader.identity.volume;
+        let sources = std::mem::take(&mut self.sources);
         let targets = self.packer.next.0 - target(volume, self.id, self.keeper, 0).index.0;
         let manifest =
             Manifest::new(self.id, self.keeper, self.inode, targets, self.checkpoint, sources);
@@ -281,8 +283,8 @@ impl Compactor {
         )
         .await?;
         self.checkpoint = next.head.inode;
-        (self.snapshot, self.reader.forwardings) =
-            (next.snapshot.map(|it| it.id), Forwardings::of(&volume, next.snapshot));
+        self.snapshot = next.snapshot.map(|it| it.id);
+        self.reader.forwardings = Forwardings::of(&volume, next.snapshot);
         Ok(())
     }
 

@@ -79,7 +79,8 @@ pub(crate) mod tests {
 
     /// Pages that begin with this many random bytes each, and have zeros after them.
     pub(crate) fn noisy(seed: u64, pages: usize, random_bytes: usize) -> Bytes {
-        let (mut bytes, mut random) = (vec![0; pages * PAGE as usize], StdRng::seed_from_u64(seed));
+        let mut bytes = vec![0; pages * PAGE as usize];
+        let mut random = StdRng::seed_from_u64(seed);
         bytes.chunks_mut(PAGE as usize).for_each(|it| random.fill_bytes(&mut it[..random_bytes]));
         bytes.into()
     }
@@ -104,8 +105,9 @@ pub(crate) mod tests {
 
     #[test]
     fn random_data_is_soon_tried_only_now_and_then() {
-        let (compressor, random, text) =
-            (Compressor::default(), [noisy(1, 1, 4096)], [noisy(1, 1, 9)]);
+        let compressor = Compressor::default();
+        let random = [noisy(1, 1, 4096)];
+        let text = [noisy(1, 1, 9)];
         assert_eq!(compressor.attempt(&text), None, "it is off");
         compressor.switch(true);
         let missed_after = |count: usize| {

@@ -214,7 +214,8 @@ impl Leaf {
     /// Appends the encoded extents.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.lookup(0, LEAF_PAGES as u16, |Run { page, count, location }| {
-            let (start, count) = (page as u16, count as u16);
+            let start = page as u16;
+            let count = count as u16;
             let Some(Location { block, position }) = location else { return };
             let [offset, header] = position.encode();
             let mut extent = [0; EXTENT_LEN];
@@ -234,7 +235,8 @@ impl Leaf {
         let mut free_from = 0;
         for chunk in &mut chunks {
             let half = |at: usize| u16::from_le_bytes([chunk[at], chunk[at + 1]]);
-            let (start, count) = (half(0), half(2));
+            let start = half(0);
+            let count = half(2);
             let block = u32::from_le_bytes([chunk[4], chunk[5], chunk[6], chunk[7]]);
             let end = start.checked_add(count)?;
             if count == 0 || start < free_from || u64::from(end) > LEAF_PAGES {
@@ -266,11 +268,13 @@ fn set_extent(
     let last = first + extents[first..].partition_point(|extent| extent.start < end);
     let mut insert: [Option<Extent>; 3] = [None; 3];
     for extent in &extents[first..last] {
-        let (from, to) = (extent.start.max(start), extent.end().min(end));
+        let from = extent.start.max(start);
+        let to = extent.end().min(end);
         displaced(Displaced { location: extent.location, pages: u32::from(to - from) });
     }
     if first < last {
-        let (left, right) = (extents[first], extents[last - 1]);
+        let left = extents[first];
+        let right = extents[last - 1];
         insert[0] = (left.start < start).then(|| left.part(left.start, start));
         insert[2] = (right.end() > end).then(|| right.part(end, right.end()));
     }
@@ -283,7 +287,8 @@ fn set_extent(
 fn merge_at(extents: &mut Vec<Extent>, first: usize) {
     let mut index = first.saturating_sub(1);
     while index + 1 < extents.len() && index <= first + 2 {
-        let (left, right) = (extents[index], extents[index + 1]);
+        let left = extents[index];
+        let right = extents[index + 1];
         if left.end() == right.start && left.location.advanced(left.count) == right.location {
             extents[index].count += right.count;
             extents.remove(index + 1);

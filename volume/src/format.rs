@@ -88,7 +88,8 @@ impl Cluster {
     /// Raises the volume's format. Does nothing if the cluster's level is too low, or older clients prevent it.
     pub(crate) async fn raise_format(self, format: VolumeFormat) -> Result<(), Error> {
         if self.view.service().level().await.is_ok_and(|level| level >= FeatureLevel::COMPACTION) {
-            let (volume, epoch) = (self.identity.volume, self.identity.epoch);
+            let volume = self.identity.volume;
+            let epoch = self.identity.epoch;
             self.execute(Command::RaiseFormat { volume, epoch, format }).await?;
             // Brings the view up to date.
             self.follow().await?;

@@ -13,11 +13,14 @@ use crate::recovery::whole_records;
 /// # Panics
 /// If a run of pages has another length than its record says.
 pub fn read_block(input: &[u8]) -> Option<u32> {
-    let (volume, kind) = (VolumeId::new(1)?, BlockKind::Data);
+    let volume = VolumeId::new(1)?;
+    let kind = BlockKind::Data;
     let block = BlockRef { volume, kind, inode: INodeIndex(1), index: BlockIndex(0) };
     let mut bytes = input.to_vec();
     make_own(&mut bytes, block)?;
-    let (headers, bytes, mut pages) = (whole_records(block, &bytes)?, Bytes::from(bytes), 0);
+    let headers = whole_records(block, &bytes)?;
+    let bytes = Bytes::from(bytes);
+    let mut pages = 0;
     for header in &headers {
         for (extent, position) in header.first().of_extents(&header.extents) {
             let Some(position) = position else { continue };

@@ -172,7 +172,8 @@ fn gain(entry: &Entry, block_size: u32) -> u64 {
 
 /// Benefit divided by cost.
 fn score(entry: &Entry, block_size: u32, age: u64) -> u64 {
-    let (size, live) = (u64::from(block_size), entry.live_bytes());
+    let size = u64::from(block_size);
+    let live = entry.live_bytes();
     let logarithm = u64::from(u64::BITS - age.leading_zeros());
     size.saturating_sub(live) * 1024 / (size + live) * (1 + logarithm)
 }

@@ -102,7 +102,8 @@ impl Journal {
         volume: VolumeId,
         new: WriterId,
     ) -> io::Result<Result<Self, Option<u32>>> {
-        let (disk, path) = (&*directory.disk, directory.path.join(volume.to_string()));
+        let disk = &*directory.disk;
+        let path = directory.path.join(volume.to_string());
         let lock = match directory.lock(&path)? {
             DirLock::Held(lock) => lock,
             DirLock::Taken { pid } => return Ok(Err(pid)),
@@ -277,7 +278,8 @@ impl Journal {
 
     /// The volume is closed. Returns all memory but what the next process needs to know whether it continues.
     pub(crate) fn close(&mut self) {
-        (self.smallest, self.is_busy) = (SMALLEST_RING, false);
+        self.smallest = SMALLEST_RING;
+        self.is_busy = false;
         if let Some(epoch) = self.shared_in {
             self.ring.set_handed_over_at(epoch);
             self.restart(HANDED_OVER, self.holder());
@@ -341,7 +343,8 @@ impl Journal {
     fn resize(&mut self, size: u64) -> io::Result<()> {
         let Range { start, end } = self.ring.range;
         let content = self.ring.load(start, (end - start) as usize);
-        let (disk, owner) = (&*self.directory.disk, self.ring.owner);
+        let disk = &*self.directory.disk;
+        let owner = self.ring.owner;
         self.ring = Ring::create(disk, &self.path, size, owner, start, &content)?;
         Ok(())
     }

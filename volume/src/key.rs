@@ -196,7 +196,8 @@ impl VolumeKey {
             if header.frame.is_some() {
                 return None;
             }
-            let (mut at, mut index) = ((header.place.offset + header.length) as usize, 0);
+            let mut at = (header.place.offset + header.length) as usize;
+            let mut index = 0;
             for extent in header.extents.iter().filter(|extent| extent.kind == ExtentKind::Data) {
                 let range = at..at + (extent.count * PAGE) as usize;
                 at = range.end;

@@ -255,7 +255,8 @@ impl Log {
         mut placed: impl FnMut(StoredRun, Bytes),
     ) -> Vec<PoolOp> {
         let mut ops = Vec::new();
-        let (before, empty) = (self.written, self.empty_room());
+        let before = self.written;
+        let empty = self.empty_room();
         while overlay.has_record(untried)
             && self.written - before < enough
             && self.ensure_open_block(overlay, map, &mut ops)
@@ -263,7 +264,8 @@ impl Log {
             let Some(block) = self.open.back_mut() else { break };
             let start = block.length;
             let mut pieces = Payload::default();
-            let (cipher, block_size) = (self.cipher.as_ref(), self.identity.block_size);
+            let cipher = self.cipher.as_ref();
+            let block_size = self.identity.block_size;
             while overlay.has_record(untried)
                 && let room = block.room(&empty, self.time.is_some(), overlay)
                 && overlay.fits(room)
@@ -287,7 +289,8 @@ impl Log {
                         &mut pieces,
                     );
                 }
-                let (mut batch, place) = (overlay.take_record(room, untried), next_place(block));
+                let mut batch = overlay.take_record(room, untried);
+                let place = next_place(block);
                 if let Some(time) = self.time.as_mut().filter(|_| overlay.is_stamped()) {
                     time.count(&batch.extents);
                 }
@@ -297,7 +300,8 @@ impl Log {
                 let record = encode(&place, &mut batch, cipher, block_size);
                 map.set_record(block.number, record.first, &batch.extents);
                 let runs = record.first.of_extents(&batch.extents).filter_map(|(it, position)| {
-                    let (page, count) = (it.page, it.count);
+                    let page = it.page;
+                    let count = it.count;
                     Some(StoredRun { page, count, block: place.block, position: position? })
                 });
                 runs.zip(contents).for_each(|(run, content)| placed(run, content));
@@ -368,7 +372,8 @@ impl Log {
         ops: &mut Vec<PoolOp>,
     ) -> bool {
         let Identity { volume, inode, .. } = self.identity;
-        let (empty, is_timed) = (self.empty_room(), self.time.is_some());
+        let empty = self.empty_room();
+        let is_timed = self.time.is_some();
         let room = self.last_open().map(|it| it.room(&empty, is_timed, overlay));
         if room.is_some_and(|room| overlay.fits(room)) {
             return true;

@@ -123,7 +123,8 @@ impl Map {
     /// The map of a stored checkpoint, with nothing loaded. The first checkpoint of a clone was
     /// written by another volume, `writer`, whose blocks count as foreign.
     pub(crate) fn stored(volume: VolumeId, spec: BlockSpec, writer: VolumeId, root: &Root) -> Self {
-        let (mut totals, mut written) = (root.totals, root.written);
+        let mut totals = root.totals;
+        let mut written = root.written;
         if writer != volume {
             totals.foreign_blocks += std::mem::take(&mut totals.own_blocks);
             totals.foreign_pages += std::mem::take(&mut totals.own_pages);
@@ -190,7 +191,8 @@ impl Map {
         let Some(last_page) = (change.page + u64::from(change.count)).checked_sub(1) else {
             return;
         };
-        let (first, last) = (change.page / LEAF_PAGES, last_page / LEAF_PAGES);
+        let first = change.page / LEAF_PAGES;
+        let last = last_page / LEAF_PAGES;
         for (branch, place) in
             self.index.unloaded_branches(first / BRANCH_LEAVES, last / BRANCH_LEAVES)
         {
@@ -454,7 +456,8 @@ fn leaves_of(page: u64, count: u32) -> impl Iterator<Item = (u64, u16, u16)> {
     let Range { start, end } = page..page + u64::from(count);
     (start / LEAF_PAGES..end.div_ceil(LEAF_PAGES)).map(move |leaf| {
         let base = leaf * LEAF_PAGES;
-        let (from, to) = (start.max(base), end.min(base + LEAF_PAGES));
+        let from = start.max(base);
+        let to = end.min(base + LEAF_PAGES);
         ((leaf), (from - base) as u16, (to - from) as u16)
     })
 }

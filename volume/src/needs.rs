@@ -31,7 +31,8 @@ impl Needs {
     ) -> BoxFuture<'a, Self> {
         Box::pin(async move {
             let inodes = INodeStore { pool: Arc::clone(&services.pool) };
-            let (mut needs, mut read) = (Self::default(), BTreeSet::new());
+            let mut needs = Self::default();
+            let mut read = BTreeSet::new();
             // The head comes first, as its writer may soon free it.
             let head = volume.head.iter().map(|head| (head, true));
             let snapshots = volume.snapshots.iter().map(|it| (&it.head, it.keeps_data()));

@@ -159,7 +159,8 @@ async fn start(
     };
     let sender = spawn_writer(cluster, options, start, lost, followed);
     let mut volume = Volume::new(found, sender, status, None);
-    (volume.epoch, volume.has_lost_writes) = (epoch, has_lost_writes);
+    volume.epoch = epoch;
+    volume.has_lost_writes = has_lost_writes;
     volume.whole_since = whole_since;
     volume.lease = options.is_shared.then_some(lease);
     if is_map_ahead {
@@ -276,7 +277,8 @@ fn first_head(volume: &Metadata, identity: Identity) -> Head {
     match &volume.head {
         Some(head) => Head { epoch: identity.epoch, position, ..head.clone() },
         None => {
-            let (inode, epoch) = (INodeIndex(0), identity.epoch);
+            let inode = INodeIndex(0);
+            let epoch = identity.epoch;
             Head {
                 volume: volume.id,
                 inode,

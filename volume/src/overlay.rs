@@ -142,7 +142,8 @@ impl Overlay {
     /// Queues `data`, which is whole pages, for `page` and those after it.
     pub(crate) fn write(&mut self, page: u64, data: impl Into<WriteData>) {
         let WriteData { bytes, crcs, frames } = data.into();
-        let (count, serial) = (bytes.len() as u32 / PAGE, self.queued_pages);
+        let count = bytes.len() as u32 / PAGE;
+        let serial = self.queued_pages;
         let is_tried = !frames.is_empty();
         let frames = (serial..).step_by(FRAME_PAGES).zip(frames);
         self.frames.extend(frames.filter_map(|(serial, frame)| Some((serial, frame?))));
@@ -243,7 +244,8 @@ impl Overlay {
                 break;
             }
             let Some(data) = &mut pending.data else {
-                let (page, count) = (pending.page, pending.count);
+                let page = pending.page;
+                let count = pending.count;
                 batch.extents.push(RecordExtent { page, count, kind: ExtentKind::Zero });
                 self.pop();
                 continue;
@@ -281,7 +283,8 @@ impl Overlay {
 
     fn push(&mut self, mut pending: Pending) {
         if self.next_stamp != self.last_stamp {
-            (pending.stamp, self.last_stamp) = (self.next_stamp, self.next_stamp);
+            pending.stamp = self.next_stamp;
+            self.last_stamp = self.next_stamp;
         }
         if pending.count > 0 {
             let end = pending.page + u64::from(pending.count);

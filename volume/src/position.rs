@@ -45,7 +45,8 @@ impl Position {
 
     /// The position of the first page of a compressed record.
     pub(crate) fn compressed(header: u32, length: u32, pages: usize) -> Self {
-        let (units, pages) = ((length / UNIT) as u16, pages as u16);
+        let units = (length / UNIT) as u16;
+        let pages = pages as u16;
         Self { header: (header / UNIT) as u16, detail: COMPRESSED | units << 7 | (pages - 1) << 4 }
     }
 
@@ -104,7 +105,8 @@ impl Position {
     /// Decodes the stored form. `None` if no record can have `count` pages from this position on.
     pub(crate) fn decode([offset, header]: [u16; 2], count: u32) -> Option<Self> {
         let position = Self { header, detail: offset.wrapping_sub(header) };
-        let (count, start) = (u64::from(count), u64::from(header));
+        let count = u64::from(count);
+        let start = u64::from(header);
         let (is_in_record, units) = match position.form() {
             Form::Plain { .. } => {
                 let units = u64::from(position.detail) + count * u64::from(UNITS_PER_PAGE);

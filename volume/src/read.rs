@@ -125,7 +125,8 @@ impl StoredRun {
         let Form::Plain { offset } = self.position.form() else {
             return Some(vec![Piece::Compressed(*self, log.read(block, start)?)]);
         };
-        let (mut at, end) = (offset, offset + self.count * PAGE);
+        let mut at = offset;
+        let end = offset + self.count * PAGE;
         let header =
             cipher.and_then(|_| decode_header(&log.read(block, start)?, block, start).ok());
         let mut pieces = Vec::new();
@@ -181,13 +182,15 @@ impl StoredRun {
         is_encrypted: bool,
         open: &impl Fn(Self, &Header, Bytes) -> Option<T>,
     ) -> Result<Option<T>, Error> {
-        let (pool, [header, pages]) = (&*cluster.pool, self.ranges(is_encrypted));
+        let pool = &*cluster.pool;
+        let [header, pages] = self.ranges(is_encrypted);
         let ranges = match header.offset + header.length == pages.offset {
             true => vec![ByteRange { length: header.length + pages.length, ..header }],
             false => vec![header, pages],
         };
         let mut avoid: Vec<PeerId> = Vec::new();
-        let (mut misses, mut waits) = (0, 0);
+        let mut misses = 0;
+        let mut waits = 0;
         loop {
             let found = pool.read(self.block, ranges.clone(), avoid.clone()).await;
             if found.is_err() && Box::pin(self.has_moved(cluster, misses)).await? {
@@ -298,7 +301,8 @@ pub(crate) async fn read_stored<T>(
     is_encrypted: bool,
     open: impl Fn(StoredRun, &Header, Bytes) -> Option<T>,
 ) -> Result<Vec<T>, Error> {
-    let (open, mut parts) = (&open, Cow::Borrowed(runs));
+    let open = &open;
+    let mut parts = Cow::Borrowed(runs);
     loop {
         let runs = cluster.resolve(&parts).await?;
         let mut found = batch::read(cluster, &runs, is_encrypted, open).await.into_iter();
@@ -397,7 +401,8 @@ pub(crate) fn trim_to(
     length: u32,
 ) -> impl Iterator<Item = Content> {
     // The first piece has at least one page, and `start` is less than a page.
-    let (mut start, mut left) = ((offset % u64::from(PAGE)) as usize, length as usize);
+    let mut start = (offset % u64::from(PAGE)) as usize;
+    let mut left = length as usize;
     let cut = pieces.iter().map(move |piece| {
         let end = piece.len().min(start + left);
         let part = piece.slice(start..end);

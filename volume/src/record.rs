@@ -288,7 +288,8 @@ pub(crate) fn decode_header(
         version => return Err(RecordError::Version(version)),
     };
     let length = u32::from(u16_at(bytes, 6)) * UNIT;
-    let (pages, extents) = (usize::from(u16_at(bytes, PAGES)), usize::from(u16_at(bytes, EXTENTS)));
+    let pages = usize::from(u16_at(bytes, PAGES));
+    let extents = usize::from(u16_at(bytes, EXTENTS));
     let tags = pages * tags_per_page;
     let is_consistent = match version {
         VERSION_COMPRESSED => {
@@ -321,7 +322,8 @@ pub(crate) fn decode_header(
         offset,
         previous,
     };
-    let (extents_end, crcs_end) = (FIXED + extents * EXTENT, FIXED + extents * EXTENT + pages * 4);
+    let extents_end = FIXED + extents * EXTENT;
+    let crcs_end = FIXED + extents * EXTENT + pages * 4;
     let extents = bytes[FIXED..extents_end]
         .chunks_exact(EXTENT)
         .map(decode_extent)

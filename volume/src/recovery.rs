@@ -145,7 +145,8 @@ fn records_of(
 
 /// The records of a complete block; `None` if any of them is damaged.
 pub(crate) fn whole_records(block: BlockRef, bytes: &[u8]) -> Option<Vec<Header>> {
-    let (mut headers, mut offset) = (Vec::new(), 0);
+    let mut headers = Vec::new();
+    let mut offset = 0;
     while (offset as usize) < bytes.len() {
         let header = record_at(block, offset, bytes)?;
         offset += header.record_length();
@@ -179,7 +180,8 @@ impl LogBlock {
     /// The block, and where its window has placed it.
     fn placed(&self, volume: &Volume) -> (BlockRef, Placement) {
         let window = &volume.windows[self.window];
-        let (kind, inode) = (BlockKind::Data, window.inode);
+        let kind = BlockKind::Data;
+        let inode = window.inode;
         (BlockRef { volume: volume.id, kind, inode, index: self.index }, window.placement())
     }
 }

@@ -75,7 +75,8 @@ pub async fn rewind(
     options: &Options,
 ) -> Result<WriterRequestId, OpenError> {
     for _ in 0..RACES {
-        let (mut newest, mut closed) = (0, Vec::new());
+        let mut newest = 0;
+        let mut closed = Vec::new();
         for (id, past) in volumes {
             let Metadata { epoch, head, .. } = close(services, *id, options).await?;
             newest = newest.max(head.and_then(|head| head.clock).map_or(0, |clock| clock.second));

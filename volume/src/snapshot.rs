@@ -73,7 +73,8 @@ async fn pin_and_start(
     session: SessionId,
     cipher: Option<VolumeKey>,
 ) -> Result<Volume, OpenError> {
-    let (id, head) = (volume.id, snapshot.head.clone());
+    let id = volume.id;
+    let head = snapshot.head.clone();
     services.meta.execute(pin_command(&*services.meta, id, snapshot.id, session).await?).await?;
     let held = Held::Pin { volume: id, snapshot: snapshot.id };
     let lost = keep(&services.meta, options, session, held, Lease::default());
@@ -119,10 +120,12 @@ pub async fn changes(base: &Volume, now: &Volume, offset: u64, length: u32) -> R
     // Buffered writes have no place yet.
     now.flush().await?;
     // What both maps have in common is not loaded.
-    let (before, after) = (base.leaves(offset, length).await?, now.leaves(offset, length).await?);
+    let before = base.leaves(offset, length).await?;
+    let after = now.leaves(offset, length).await?;
     let is_same = |(before, after): (&Option<LeafPlace>, _)| before.is_some() && before == after;
     let same: Vec<bool> = before.iter().zip(&after).map(is_same).collect();
-    let (mut at, end) = (offset, offset + u64::from(length));
+    let mut at = offset;
+    let end = offset + u64::from(length);
     let mut runs = Vec::new();
     for leaves in same.chunk_by(bool::eq) {
         let part_end = end.min((at / LEAF_BYTES + leaves.len() as u64) * LEAF_BYTES);
@@ -153,10 +156,12 @@ async fn places_now(
     offset: u64,
     length: u32,
 ) -> Result<Vec<(u32, Option<StoredRun>)>, Error> {
-    let (cluster, places) = (volume.cluster().await?, volume.places(offset, length).await?);
+    let cluster = volume.cluster().await?;
+    let places = volume.places(offset, length).await?;
     let runs: Vec<_> = places.iter().filter_map(|(_, run)| *run).collect();
     let resolved = cluster.resolve(&runs).await?;
-    let (mut resolved, mut now) = (resolved.iter().peekable(), Vec::with_capacity(places.len()));
+    let mut resolved = resolved.iter().peekable();
+    let mut now = Vec::with_capacity(places.len());
     for (count, run) in places {
         let Some(run) = run else {
             now.push((count, None));
@@ -177,10 +182,12 @@ async fn compare(
     length: u32,
     runs: &mut Runs,
 ) -> Result<(), Error> {
-    let (before, after) =
-        (places_now(base, offset, length).await?, places_now(now, offset, length).await?);
-    let (mut before, mut after) = (before.into_iter(), after.into_iter());
-    let (mut left, mut right) = (before.next(), after.next());
+    let before = places_now(base, offset, length).await?;
+    let after = places_now(now, offset, length).await?;
+    let mut before = before.into_iter();
+    let mut after = after.into_iter();
+    let mut left = before.next();
+    let mut right = after.next();
     // The volume may end within its last page.
     let mut rest = u64::from(length);
     while let (Some((have, was)), Some((want, is))) = (&mut left, &mut right) {

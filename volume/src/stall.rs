@@ -20,7 +20,9 @@ pub(crate) async fn report(
     volume: VolumeId,
     epoch: Epoch,
 ) {
-    let (mut throttled, mut unthrottled_since, mut is_reported) = (0, Instant::now(), false);
+    let mut throttled = 0;
+    let mut unthrottled_since = Instant::now();
+    let mut is_reported = false;
     loop {
         let mut longest_wait = Duration::ZERO;
         for _ in 0..TICKS_PER_REPORT {

@@ -92,7 +92,8 @@ pub(crate) async fn sweep_now(cluster: &Cluster, volume: &Volume) -> Result<bool
         false => Scope::of_deleted(&volume.unswept, &moments, volume.lineage),
     };
     let (kept, awaited, reader) = Default::default();
-    let (forwardings, open_from) = (volume.compaction.forwardings.clone(), open_from(volume));
+    let forwardings = volume.compaction.forwardings.clone();
+    let open_from = open_from(volume);
     let plan = Sweep {
         scope,
         log: KeptLog::of(volume),
@@ -107,7 +108,8 @@ pub(crate) async fn sweep_now(cluster: &Cluster, volume: &Volume) -> Result<bool
     let Some(Swept { unneeded, missed, .. }) = sweep(cluster, head, plan).await? else {
         return Ok(false);
     };
-    let (mut blocks, mut is_complete) = (unneeded.iter().peekable(), missed.is_empty());
+    let mut blocks = unneeded.iter().peekable();
+    let mut is_complete = missed.is_empty();
     while blocks.peek().is_some() {
         is_complete &=
             cluster.free(blocks.by_ref().take(DELETED_AT_ONCE).collect()).await?.is_empty();
@@ -121,14 +123,17 @@ pub(crate) async fn sweep(
     head: &Head,
     plan: Sweep,
 ) -> Result<Option<Swept>, Error> {
-    let (pool, volume) = (&cluster.pool, cluster.identity.volume);
+    let pool = &cluster.pool;
+    let volume = cluster.identity.volume;
     let peers = pool.all_peers().await.map_err(|source| Error::Peers { source })?;
     let awaited: Vec<PeerId> =
         peers.iter().copied().filter(|peer| plan.awaited.contains(peer)).collect();
     if !awaited.is_empty() && awaited.iter().all(|peer| pool.is_down(*peer)) {
         return Ok(None);
     }
-    let (inodes, mut needed, mut read) = (cluster.inodes(), BlockBits::default(), BTreeSet::new());
+    let inodes = cluster.inodes();
+    let mut needed = BlockBits::default();
+    let mut read = BTreeSet::new();
     inodes
         .blocks_and_log(
             head.inode_ref(),
@@ -145,7 +150,8 @@ pub(crate) async fn sweep(
     }
     let mut kept = plan.kept;
     needed.add_groups(kept.values().flat_map(BlockBits::groups));
-    let (mut unneeded, mut compacted) = (BlockBits::default(), BlockBits::default());
+    let mut unneeded = BlockBits::default();
+    let mut compacted = BlockBits::default();
     let found = |block, _| {
         let is_old = unmarked(block).map_or_else(
             || is_before(block, head) && plan.scope.contains(block),
@@ -189,7 +195,8 @@ pub(crate) async fn list_blocks(
     scope: &Scope,
     mut found: impl FnMut(BlockRef, BlockState),
 ) -> BTreeSet<PeerId> {
-    let (volume, mut missed) = (cluster.identity.volume, BTreeSet::new());
+    let volume = cluster.identity.volume;
+    let mut missed = BTreeSet::new();
     // All peers are listed twice, as a block may move meanwhile from a peer that was not listed yet to one that was.
     for &peer in peers.iter().chain(peers) {
         for range in scope.ranges(volume) {

@@ -221,7 +221,8 @@ impl BlockTable {
     pub(crate) fn sealed(&mut self, number: u32, seal: Seal) {
         let is_own = self.is_own_number(number);
         let slot = self.slot_mut(number);
-        (slot.length, slot.crc) = (seal.length, seal.crc);
+        slot.length = seal.length;
+        slot.crc = seal.crc;
         let is_dead = slot.live == 0;
         self.mark_dirty(number / PART_NUMBERS);
         if is_own {
@@ -415,7 +416,8 @@ impl BlockTable {
     }
 
     fn slot(&mut self, block: BlockRef, live: u16, Seal { length, crc }: Seal) -> Slot {
-        let (sources, index) = (&mut self.sources, block.index.0 as u16);
+        let sources = &mut self.sources;
+        let index = block.index.0 as u16;
         let first = BlockRef { index: BlockIndex(block.index.0 - u64::from(index)), ..block };
         let source = *self.source_numbers.entry(first).or_insert_with(|| {
             sources.push(first);
@@ -433,7 +435,8 @@ impl BlockTable {
     }
 
     fn saved_mut(&mut self, number: u32) -> &mut u32 {
-        let (saved, at) = (&mut self.part_mut(number).saved, (number % PART_NUMBERS) as usize);
+        let saved = &mut self.part_mut(number).saved;
+        let at = (number % PART_NUMBERS) as usize;
         saved.resize(saved.len().max(at + 1), 0);
         &mut saved[at]
     }

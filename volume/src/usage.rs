@@ -116,7 +116,9 @@ pub async fn volume_usage(services: &Services, volume: &Volume) -> Result<Volume
 async fn count_volume(services: &Services, volume: &Volume) -> Result<VolumeUsage, LoadError> {
     let Some(head) = &volume.head else { return Ok(VolumeUsage::default()) };
     let root = INodeStore { pool: Arc::clone(&services.pool) }.root(head).await?;
-    let (totals, page, made_ms) = (root.totals, u64::from(PAGE), root.made_ms);
+    let totals = root.totals;
+    let page = u64::from(PAGE);
+    let made_ms = root.made_ms;
     let block_size = u64::from(services.pool.block_size());
     let behind = |window: &Window| {
         let end = window.first.0 + window.count;
@@ -139,7 +141,8 @@ async fn count_volume(services: &Services, volume: &Volume) -> Result<VolumeUsag
     }
     let totals = compacted_totals(services, volume, head, totals).await?;
     let stored = data_blocks(volume, head, &totals, block_size) * block_size;
-    let (history, mut cold) = (volume.history_bytes(services.pool.block_size()), 0);
+    let history = volume.history_bytes(services.pool.block_size());
+    let mut cold = 0;
     if volume.classes.has_cold_data() {
         let count = |block| cold += u64::from(volume.is_cold(&block)) * block_size;
         INodeStore { pool: Arc::clone(&services.pool) }
@@ -174,7 +177,8 @@ async fn compacted_totals(
     if unadopted.is_empty() || !may_be_compressed(volume, &totals) {
         return Ok(totals);
     }
-    let (inodes, mut copies) = (INodeStore { pool: Arc::clone(&services.pool) }, Vec::new());
+    let inodes = INodeStore { pool: Arc::clone(&services.pool) };
+    let mut copies = Vec::new();
     for it in unadopted {
         let sources = inodes.manifest(volume.id, it.id, it.length).await?.sources;
         let page_size = inodes.root_of(marked(volume.id, it.map)).await?.totals.page_size();
@@ -216,7 +220,8 @@ pub fn needed_blocks<'a>(
         let inodes = INodeStore { pool: Arc::clone(&services.pool) };
         let snapshots =
             volume.snapshots.iter().map(|snapshot| (&snapshot.head, snapshot.keeps_data()));
-        let (mut needed, mut read) = (BlockBits::default(), BTreeSet::new());
+        let mut needed = BlockBits::default();
+        let mut read = BTreeSet::new();
         for (head, keeps_data) in snapshots.chain(volume.head.iter().map(|head| (head, true))) {
             let is_wanted = |part| keeps_data && read.insert(part);
             inodes
@@ -270,16 +275,19 @@ async fn count_snapshots(services: &Services, volume: &Volume) -> Result<Snapsho
         return Ok(SnapshotUsage::default());
     };
     let inodes = INodeStore { pool: Arc::clone(&services.pool) };
-    let (mut needed, mut shared) = (BlockBits::default(), BlockBits::default());
+    let mut needed = BlockBits::default();
+    let mut shared = BlockBits::default();
     // What the history needs is not freed with any snapshot.
     let points = volume.snapshots.iter().filter(|it| it.point().is_some()).map(|it| &it.head);
-    let (kept, mut read) = (KeptLog::of(volume), BTreeSet::new());
+    let kept = KeptLog::of(volume);
+    let mut read = BTreeSet::new();
     for map in [head].into_iter().chain(points).map(Head::inode_ref).collect::<Vec<_>>() {
         let found = |block| _ = needed.insert(block);
         inodes.blocks_and_log(map, kept, |part| read.insert(part), found).await?;
     }
     let of_head = needed.len();
-    let (mut readings, mut firsts) = (BTreeMap::new(), Vec::new());
+    let mut readings = BTreeMap::new();
+    let mut firsts = Vec::new();
     for snapshot @ Snapshot { id, head, .. } in Vec::from_iter(volume.listed_snapshots()) {
         // A part is read at most twice: after that, its blocks are known to be shared.
         let is_wanted = |part| {

@@ -179,13 +179,16 @@ impl Volume {
     /// Makes the range read as zeros.
     pub async fn write_zeroes(&self, offset: u64, length: u64, fua: bool) -> Result<(), Error> {
         self.check(offset, length)?;
-        let (page, end) = (u64::from(PAGE), offset + length);
-        let (first, last) = (offset.div_ceil(page), end / page);
+        let page = u64::from(PAGE);
+        let end = offset + length;
+        let first = offset.div_ceil(page);
+        let last = end / page;
         if first > last {
             // The range lies within one page.
             return self.write(offset, zeroes(length), fua).await;
         }
-        let (head, tail) = (first * page - offset, end - last * page);
+        let head = first * page - offset;
+        let tail = end - last * page;
         if head > 0 {
             self.write(offset, zeroes(head), fua).await?;
         }
@@ -201,7 +204,8 @@ impl Volume {
         self.check_lock().await?;
         let (page, count) = pages_of(offset, length);
         let runs = self.request(|reply| Request::Mapped { page, count, reply }).await?;
-        let (mut skip, mut left) = ((offset % u64::from(PAGE)) as u32, length);
+        let mut skip = (offset % u64::from(PAGE)) as u32;
+        let mut left = length;
         let cut = runs.into_iter().map(|(pages, mapped)| {
             let bytes = (pages * PAGE - skip).min(left);
             skip = 0;

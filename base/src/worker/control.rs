@@ -51,7 +51,8 @@ impl WorkerHandle {
     /// Lets no more runs begin by themselves, and waits until the present one has stopped.
     pub async fn pause(&self) {
         let runs = self.0.change(|state| {
-            (state.is_paused, state.must_stop) = (true, true);
+            state.is_paused = true;
+            state.must_stop = true;
             state.runs
         });
         self.0.until(|state| !state.is_running || state.runs > runs).await;

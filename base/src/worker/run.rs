@@ -47,7 +47,8 @@ impl<'a> Run<'a> {
         backoff: Backoff,
         work: impl Future<Output = Result<T, WorkerError>>,
     ) -> Option<T> {
-        let (subject, began) = (Some(subject), Instant::now());
+        let subject = Some(subject);
+        let began = Instant::now();
         self.subjects.insert(subject.clone());
         let streak = self.control.read(|state| {
             state.streaks.get(&subject).map(|streak| (streak.count, streak.retry_at))
@@ -77,7 +78,8 @@ impl<'a> Run<'a> {
                 return None;
             }
             let requests = std::mem::take(&mut state.requests);
-            (state.is_running, state.must_stop) = (true, false);
+            state.is_running = true;
+            state.must_stop = false;
             Some(Self { control, requests, subjects: BTreeSet::new() })
         })
     }

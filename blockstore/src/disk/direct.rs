@@ -73,7 +73,8 @@ impl Direct {
     /// Fills `data`. Fails if the file is too short.
     pub(super) fn read_at(&self, offset: u64, data: &mut [u8]) -> io::Result<()> {
         self.with_buffer(|buffer| {
-            let (mut at, mut rest) = (offset, data);
+            let mut at = offset;
+            let mut rest = data;
             while !rest.is_empty() {
                 // Bytes before `at` that are read too.
                 let before = usize::try_from(at % self.alignment).unwrap_or(0);
@@ -88,7 +89,8 @@ impl Direct {
                 }
                 let (part, after) = rest.split_at_mut(count);
                 part.copy_from_slice(&buffer[before..before + count]);
-                (at, rest) = (at + count as u64, after);
+                at += count as u64;
+                rest = after;
             }
             Ok(())
         })
@@ -114,7 +116,8 @@ impl Direct {
 /// page-aligned memory is not enough.
 fn alignment(file: &File) -> Option<u64> {
     let found = statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
-    let (memory, offset) = (found.stx_dio_mem_align, found.stx_dio_offset_align);
+    let memory = found.stx_dio_mem_align;
+    let offset = found.stx_dio_offset_align;
     let is_known = found.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && offset != 0;
     (is_known && memory <= 4096).then_some(SECTOR.max(offset.into()))
 }
@@ -142,7 +145,8 @@ pub(super) mod tests {
         // Without direct I/O all transfers are buffered, and there is nothing to test.
         let Some(direct) = Direct::open(&file) else { return };
         let file = File::options().read(true).write(true).open(dir.path().join("file")).unwrap();
-        let (step, bytes) = (direct.alignment, content(3 << 20));
+        let step = direct.alignment;
+        let bytes = content(3 << 20);
         file.write_all_at(&[7; 8192], 100).unwrap();
         direct.write_at(step, &bytes[..]).unwrap();
         let mut found = vec![0; bytes.len()];

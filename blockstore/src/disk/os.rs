@@ -125,7 +125,8 @@ impl Disk for OsDisk {
 /// The process that holds the lock on `dir`, according to `/proc/locks`.
 fn lock_holder(dir: &File) -> Option<u32> {
     let metadata = dir.metadata().ok()?;
-    let (major, minor) = (rustix::fs::major(metadata.dev()), rustix::fs::minor(metadata.dev()));
+    let major = rustix::fs::major(metadata.dev());
+    let minor = rustix::fs::minor(metadata.dev());
     let file = format!("{major:02x}:{minor:02x}:{}", metadata.ino());
     let locks = fs::read_to_string("/proc/locks").ok()?;
     locks.lines().find_map(|line| {

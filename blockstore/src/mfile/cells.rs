@@ -91,7 +91,8 @@ impl SlotIndex {
 
     /// Undoes [`shorten`](Self::shorten).
     pub(super) fn from_short(short: u32, block_size: u32) -> Self {
-        let (tag, slot) = (short >> SHORT_BITS, Self((short % (1 << SHORT_BITS)).into()));
+        let tag = short >> SHORT_BITS;
+        let slot = Self((short % (1 << SHORT_BITS)).into());
         tag.checked_ilog2().map_or(slot, |log| slot.cell(block_size >> log, tag - (1 << log)))
     }
 

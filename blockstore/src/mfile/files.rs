@@ -86,7 +86,8 @@ pub(super) fn resize(
     files: &Files,
     options: MfileOptions,
 ) -> Result<Option<Files>, Error> {
-    let (geometry, dir) = (requested_geometry(options)?, identity.block_dir());
+    let geometry = requested_geometry(options)?;
+    let dir = identity.block_dir();
     match geometry.capacity_blocks.cmp(&files.geometry.capacity_blocks) {
         Ordering::Less => Err(cannot_shrink(files, dir, options.capacity_bytes)?),
         Ordering::Equal => Ok(None),
@@ -135,8 +136,8 @@ pub(super) fn size_of(identity: &PeerIdentity) -> Result<Option<u64>, Error> {
     let length = |path: &Path| {
         disk.open(path).and_then(|file| file.length()).map_err(Error::io("open", path))
     };
-    let (all, slots) =
-        (length(&path)?, length(&identity.block_dir().join(SEAL_FILE))? / SEAL_LEN as u64);
+    let all = length(&path)?;
+    let slots = length(&identity.block_dir().join(SEAL_FILE))? / SEAL_LEN as u64;
     let fits_slots =
         |bytes: &u64| slots > 0 && bytes.is_multiple_of(slots) && (bytes / slots).is_power_of_two();
     let without_log = all.saturating_sub(intent_log::length(slots));
@@ -281,7 +282,8 @@ fn read_superblock(identity: &PeerIdentity) -> Result<Option<Superblock>, Error>
         return if is_ours { Ok(None) } else { Err(Error::Foreign { path: dir }) };
     }
     let superblock = Superblock::read(disk, &path)?;
-    let (found, expected) = (superblock.peer, identity.peer());
+    let found = superblock.peer;
+    let expected = identity.peer();
     match found == expected {
         true => Ok(Some(superblock)),
         false => Err(Error::OtherPeer { path, found, expected }),
@@ -314,7 +316,8 @@ fn restore_superblock(identity: &PeerIdentity, block_size: u32) -> Result<Superb
 fn open_files(disk: &dyn Disk, layout: &Layout, format: StoreFormat) -> Result<Files, Error> {
     let [data, map, seals] = layout.files();
     let geometry = layout.geometry;
-    let (data, data_path) = (open_file(disk, &data.0, data.1)?, data.0);
+    let (data_path, length) = data;
+    let data = open_file(disk, &data_path, length)?;
     let map = Table::new(open_file(disk, &map.0, map.1)?, map.0, geometry.capacity_blocks)?;
     let seals = Table::new(open_file(disk, &seals.0, seals.1)?, seals.0, geometry.capacity_blocks)?;
     let tables = Tables {

@@ -66,7 +66,8 @@ impl Intent {
     /// Decodes an entry and its number. `None` if the entry is damaged.
     pub(super) fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
         let ((number, slot, kind), (name, seal, detail)) = Field::take(&mut &*bytes)?;
-        let (slot, name) = (SlotIndex(slot), BlockRef::decode(&name).ok());
+        let slot = SlotIndex(slot);
+        let name = BlockRef::decode(&name).ok();
         let synced = u32::checked_sub(detail, 1);
         let intent = match kind {
             1_u64 => Self::Set(slot, SealEntry::Open(name?, synced)),
@@ -122,11 +123,14 @@ impl Place {
 /// synced, so a gap there is damage. A loss that no confirmation follows looks like the end.
 pub(super) fn live_entries(ring: &[u8], mut start: u64) -> (u64, Vec<Option<Intent>>) {
     let places: Vec<_> = ring.chunks(INTENT_LEN).map(Place::of).collect();
-    let (capacity, mut intents, mut gap) = (places.len() as u64, Vec::new(), None);
+    let capacity = places.len() as u64;
+    let mut intents = Vec::new();
+    let mut gap = None;
     // An entry from a later lap of the ring shows that the disk has lost a write of the header.
     let numbers = || places.iter().filter_map(Place::number);
     while let Some(later) = numbers().filter(|it| *it >= start + capacity).min() {
-        (start, intents) = (later, vec![None]);
+        start = later;
+        intents = vec![None];
     }
     for number in start..start + capacity {
         let intent = match places[usize::try_from(number % capacity).unwrap_or_default()] {
@@ -152,7 +156,8 @@ pub(super) fn replay(
     check: impl Fn(SlotIndex, Seal) -> Content,
 ) -> Changes {
     let confirmed = log.iter().rposition(|it| *it == Some(Intent::Confirmed)).unwrap_or(0);
-    let (mut changes, mut is_all_intact) = (Changes::default(), !log.contains(&None));
+    let mut changes = Changes::default();
+    let mut is_all_intact = !log.contains(&None);
     for (at, intent) in log.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?))) {
         match intent {
             Intent::Set(slot, entry) => {

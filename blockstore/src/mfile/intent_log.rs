@@ -77,7 +77,8 @@ impl IntentLog {
         path: &Path,
         geometry: Geometry,
     ) -> Result<Self, Error> {
-        let (log, length) = (Self::new(path, geometry), length(geometry.capacity_blocks));
+        let log = Self::new(path, geometry);
+        let length = length(geometry.capacity_blocks);
         file.allocate(log.offset + length).map_err(Error::io("reserve", path))?;
         // The first write to reserved space makes a sync commit the metadata of the file system.
         let zeros = vec![0; usize::try_from(length).unwrap_or_default()];

@@ -57,7 +57,8 @@ impl PieceEntry {
 impl PieceTable {
     /// Opens the table. As with the other tables, an existing file is synced and dropped from the cache.
     pub(super) fn open(identity: &PeerIdentity) -> Result<Self, Error> {
-        let (disk, dir) = (Arc::clone(identity.disk()), identity.block_dir());
+        let disk = Arc::clone(identity.disk());
+        let dir = identity.block_dir();
         let table =
             Self { disk, path: identity.path(DataFile::Pieces), dir, file: Mutex::default() };
         if identity.has(DataFile::Pieces)? {
@@ -112,7 +113,8 @@ impl PieceTable {
         cell: SlotIndex,
         ahead: &mut ReadAhead,
     ) -> Result<Option<PieceEntry>, Error> {
-        let (file, offset) = (self.file(cell)?, cell.piece_number() * ENTRY_LEN as u64);
+        let file = self.file(cell)?;
+        let offset = cell.piece_number() * ENTRY_LEN as u64;
         let start = offset - offset % STEP as u64;
         ahead.0.take_if(|(known, _)| *known != start);
         let (_, bytes) = ahead.0.get_or_insert_with(|| {

@@ -60,7 +60,9 @@ pub(super) fn replay_log(
     files: &Files,
     pieces: &PieceTable,
 ) -> Result<IntentLog, Error> {
-    let (data, path, geometry) = (&*files.data, &*files.data_path, files.geometry);
+    let data = &*files.data;
+    let path = &*files.data_path;
+    let geometry = files.geometry;
     let (log, intents) = IntentLog::open(data, path, geometry)?;
     if intents.contains(&None) {
         warn!("an entry of the intent log is damaged, so a block may have lost its name");
@@ -87,7 +89,9 @@ pub(super) fn replay_log(
 pub(super) fn recover(files: &Files, pieces: &PieceTable) -> Result<Content, Error> {
     let Geometry { block_size, capacity_blocks } = files.geometry;
     let mut index = Index::new(files.geometry);
-    let (mut nameless, mut freed, mut shared) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut nameless = Vec::new();
+    let mut freed = Vec::new();
+    let mut shared = BTreeSet::new();
     let mut add = |slot: SlotIndex, found| {
         let synced = if let Found::Open(_, synced) = found { synced } else { None };
         let (block, state, is_doubtful) = match found {
@@ -119,7 +123,8 @@ pub(super) fn recover(files: &Files, pieces: &PieceTable) -> Result<Content, Err
         }
         index.restore(&best);
     };
-    let (mut ahead, mut failure) = (ReadAhead::default(), None);
+    let mut ahead = ReadAhead::default();
+    let mut failure = None;
     files.tables.for_each(capacity_blocks, |slot, name, entry| {
         let found = classify(slot, name, entry, block_size);
         let is_unknown = matches!(found, Found::InvalidRef | Found::Unverified(_));
@@ -146,16 +151,21 @@ pub(super) fn recover(files: &Files, pieces: &PieceTable) -> Result<Content, Err
     failure.map_or(Ok(()), Err)?;
     // Lost pieces do not count, because no recovery depends on a piece.
     let mut may_hide_blocks = nameless.iter().any(|slot| !slot.is_for_piece(block_size));
-    let unsettled = index.reserve_restored(&nameless, |slot| _ = shared.remove(&slot.whole()));
-    for entry in unsettled {
+    for entry in index.reserve_restored(&nameless, |slot| _ = shared.remove(&slot.whole())) {
         may_hide_blocks |= entry.is_doubtful;
-        let start = entry.slot.start(block_size);
-        let evicted = files.data.evict(start..start + u64::from(block_size));
-        evicted.map_err(Error::io("read", &files.data_path))?;
+        evict(files, entry.slot)?;
     }
     let cleared = freed.into_iter().chain(shared).map(|slot| (slot, SealEntry::Clear));
     files.tables.store_seals(pieces, cleared)?;
     Ok(Content { index, may_hide_blocks })
+}
+
+/// Drops the cached pages of a slot, as they may differ from the disk.
+fn evict(files: &Files, slot: SlotIndex) -> Result<(), Error> {
+    let block_size = files.geometry.block_size;
+    let start = slot.start(block_size);
+    let evicted = files.data.evict(start..start + u64::from(block_size));
+    evicted.map_err(Error::io("read", &files.data_path))
 }
 
 /// What the cells of pieces hold. Fails if their table is missing.
@@ -175,7 +185,8 @@ fn read_pieces(
 /// What the cells of short blocks in a slot hold. `None` if its directory cannot be read.
 fn read_cells(files: &Files, slot: SlotIndex, size: u32) -> Option<Vec<(SlotIndex, Found)>> {
     let block_size = files.geometry.block_size;
-    let (start, mut directory) = (slot.start(block_size), [0; PAGE as usize]);
+    let start = slot.start(block_size);
+    let mut directory = [0; PAGE as usize];
     // As for the tables: a cached page may differ from the disk.
     let evicted = files.data.evict(start..start + u64::from(block_size));
     if let Err(error) = evicted.and_then(|()| files.data.read_from_disk(start, &mut directory)) {

@@ -102,8 +102,12 @@ impl Tables {
         pieces: &PieceTable,
         entries: impl Iterator<Item = (SlotIndex, SealEntry)>,
     ) -> Result<(), Error> {
-        let (data, path, block_size) = (&self.data, &self.data_path, self.block_size);
-        let (mut has_slots, mut has_cells, mut has_pieces) = (false, false, false);
+        let data = &self.data;
+        let path = &self.data_path;
+        let block_size = self.block_size;
+        let mut has_slots = false;
+        let mut has_cells = false;
+        let mut has_pieces = false;
         for (slot, entry) in entries {
             has_pieces |= slot.is_for_piece(block_size);
             let seal = match entry {

@@ -62,7 +62,8 @@ struct Period {
 impl Gauge {
     pub(super) fn sent(&mut self, work: Work, now: Instant) -> Ticket {
         if self.open == 0 {
-            (self.recent, self.progress) = (self.faded(now), Some(now));
+            self.recent = self.faded(now);
+            self.progress = Some(now);
             self.busy_since = Some(now);
         }
         self.open += 1;
@@ -72,7 +73,8 @@ impl Gauge {
 
     pub(super) fn answered(&mut self, ticket: Ticket, now: Instant) {
         let gap = self.silence(now);
-        (self.recent, self.progress) = ((self.recent * 7 + gap) / 8, Some(now));
+        self.recent = (self.recent * 7 + gap) / 8;
+        self.progress = Some(now);
         self.abandoned(ticket);
         // The requests that share a sync are answered together, and count once.
         let last = self.peaks.back();
@@ -85,7 +87,8 @@ impl Gauge {
         }
         self.answers.push_back(now);
         let period = &mut self.period;
-        (period.count, period.sum) = (period.count.saturating_add(1), period.sum + took);
+        period.count = period.count.saturating_add(1);
+        period.sum += took;
         period.longest = period.longest.max(took);
         self.peaks.retain(|(end, peak)| *peak > took && now < *end + MEMORY);
         self.peaks.push_back((now, took));

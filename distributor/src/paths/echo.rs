@@ -54,8 +54,8 @@ impl Echo {
         let Ok(now) = line.socket.counts() else { return Finding::Unknown };
         let before = std::mem::replace(&mut line.counted, now);
         self.0 = Some(line);
-        let (sent, lost) =
-            (now.sent.wrapping_sub(before.sent), now.lost.saturating_sub(before.lost));
+        let sent = now.sent.wrapping_sub(before.sent);
+        let lost = now.lost.saturating_sub(before.lost);
         Finding::Answered(TcpCounts { sent, lost, ..now })
     }
 }

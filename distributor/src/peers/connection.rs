@@ -126,7 +126,8 @@ impl Connection {
         if let Some(refusal) = welcome.refusal {
             return Err(LinkError::Refused(refusal));
         }
-        let (found, expected) = (welcome.block_size, target.block_size);
+        let found = welcome.block_size;
+        let expected = target.block_size;
         if found != expected {
             return Err(LinkError::BlockSize { found, expected });
         }

@@ -19,7 +19,8 @@ pub(super) struct Detours {
 impl Detours {
     /// Chooses any peer of a third host that is up. `None` if `target` has no session, and so is down for everybody.
     pub(super) fn to(&self, target: PeerId) -> Option<Peer> {
-        let (peers, health) = (self.peers.borrow().clone(), self.health.borrow().clone());
+        let peers = self.peers.borrow().clone();
+        let health = self.health.borrow().clone();
         let target = peers.get(&target).filter(|it| matches!(it.presence, Presence::Present(_)))?;
         let ends = [peers.get(&self.local)?.host(), target.host()];
         let up = peers.values().filter(|it| matches!(health.get(&it.id), Some(Health::Up { .. })));

@@ -170,7 +170,8 @@ impl Connector {
     }
 
     fn log(&self, address: &str, error: &LinkError, was_up: bool) {
-        let (peer, error) = (self.target.peer, error as &(dyn std::error::Error + 'static));
+        let peer = self.target.peer;
+        let error = error as &(dyn std::error::Error + 'static);
         if was_up && self.health.is_some() {
             tracing::warn!(%peer, address, error, "lost the connection to a peer");
         } else {

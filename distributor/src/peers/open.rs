@@ -44,7 +44,8 @@ impl<T> OpenRequests<T> {
     /// Records that more of a request, or of its reply, has been transferred.
     pub fn advanced(&mut self, id: u64, now: Instant) {
         if self.requests.keys().next() == Some(&id) {
-            (self.progress, self.extension) = (Some(now), Duration::ZERO);
+            self.progress = Some(now);
+            self.extension = Duration::ZERO;
         }
     }
 

@@ -165,7 +165,8 @@ impl Peers for TcpPeers {
         if *self.is_known.borrow() {
             return send(&self.links, peer, request);
         }
-        let (mut is_known, links) = (self.is_known.clone(), Arc::clone(&self.links));
+        let mut is_known = self.is_known.clone();
+        let links = Arc::clone(&self.links);
         async move {
             let known = is_known.wait_for(|&is_known| is_known);
             let known = timeout(REQUEST_TIMEOUT, known).await.is_ok_and(|known| known.is_ok());

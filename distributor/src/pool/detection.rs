@@ -121,7 +121,8 @@ impl Shared {
             let is_nearer =
                 self.peers.is_on_this_host(witness) && !self.peers.is_on_this_host(peer);
             let peers = self.view.read().peers.clone()?;
-            let (peer, witness) = (peers.get(&peer)?, peers.get(&witness)?);
+            let peer = peers.get(&peer)?;
+            let witness = peers.get(&witness)?;
             let is_beside = |it: &Peer| it.host() == peer.host();
             let is_alike = peer.class() == witness.class()
                 && (!is_beside(witness) || peers.values().all(is_beside));

@@ -53,7 +53,9 @@ impl Shared {
         let ring = self.rings.current().ok_or(PoolError::UnknownRing { version: 0 })?;
         let of_volume = |it: &Volume| (layout(it, block, &ring), it.has_own_layout());
         let (layout, is_own) = self.rings.volume(volume, of_volume)?;
-        let (domains, needed, now) = (ring.domains(), layout.copies as usize, Instant::now());
+        let domains = ring.domains();
+        let needed = layout.copies as usize;
+        let now = Instant::now();
         let is_unchecked = |peer| self.outliers.lock().is_doubted(peer, Doubt::Unchecked, now);
         let mut healthy = ring.ring().present_in(&layout);
         healthy.retain(|peer| self.peers.is_up(*peer) && !is_unchecked(*peer));
@@ -117,7 +119,8 @@ impl Shared {
         let ring = self.rings.version(RingVersion(placement.ring)).await?;
         let layout = self.rings.layout(&ring, volume, placement.layout)?;
         // Use the domains of the whole ring: a class that has shrunk to one host must not make that host enough.
-        let (domains, copies) = (ring.domains(), layout.copies as usize);
+        let domains = ring.domains();
+        let copies = layout.copies as usize;
         let mut peers = ring.ring().present_in(&layout);
         let best = domains.spread(&peers, copies);
         peers.retain(|peer| !placement.excluded.contains(peer));

@@ -94,7 +94,9 @@ impl BlockRead {
         places.extend(piece_places);
         places.retain(|peer| !avoid.contains(peer));
         let untried = places.iter().rev().copied().collect();
-        let (replies, silent, damaged) = (FuturesUnordered::new(), Vec::new(), Vec::new());
+        let replies = FuturesUnordered::new();
+        let silent = Vec::new();
+        let damaged = Vec::new();
         let early_hedge = (places.len() > 1).then(|| early_delay(shared.read_wait(places[0])));
         shared.hedges.count_read();
         let places = Some(places);
@@ -134,7 +136,9 @@ impl BlockRead {
     /// Reads from all parts of the block. The result counts as that of `peer`, which has a piece.
     fn search(&mut self, peer: PeerId) {
         self.has_searched = true;
-        let (shared, block, ranges) = (Arc::clone(&self.shared), self.block, self.ranges.clone());
+        let shared = Arc::clone(&self.shared);
+        let block = self.block;
+        let ranges = self.ranges.clone();
         let rejected = self.avoid.len();
         self.replies.push(Box::pin(async move {
             match shared.read_from_parts(block, &ranges, rejected).await {
@@ -252,7 +256,8 @@ impl Shared {
             [former.ok().flatten().unwrap_or_default(), ring.permutation(block)].concat()
         });
         let others = self.view.read().peers.clone().unwrap_or_default();
-        let (mut seen, rank) = (BTreeSet::new(), self.ranking());
+        let mut seen = BTreeSet::new();
+        let rank = self.ranking();
         let mut candidates: Vec<PeerId> = members
             .into_iter()
             .chain(others.keys().copied())

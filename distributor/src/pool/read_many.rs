@@ -41,9 +41,11 @@ pub(super) fn read_many(
     shared: &Arc<Shared>,
     ranges: &[(BlockRef, ByteRange)],
 ) -> BoxFuture<'static, Vec<Option<Bytes>>> {
-    let (mut open, mut full) = (BTreeMap::<PeerId, Batch>::new(), Vec::new());
+    let mut open = BTreeMap::<PeerId, Batch>::new();
+    let mut full = Vec::new();
     // Take the cache out of its mutex, so that other threads need not wait.
-    let (mut sources, now) = (std::mem::take(&mut *shared.sources.lock()), Instant::now());
+    let mut sources = std::mem::take(&mut *shared.sources.lock());
+    let now = Instant::now();
     if sources.until < Some(now) {
         sources = Sources { until: Some(now + REMEMBERED_FOR), ..Sources::default() };
     }
@@ -73,7 +75,8 @@ pub(super) fn read_many(
         let answer = shared.ask(peer, Request::ReadMany(batch.ranges.clone()));
         async move { (peer, batch, timeout(HEDGE_DELAY, answer).await) }
     });
-    let (answers, mut found) = (join_all(answers), vec![None; ranges.len()]);
+    let answers = join_all(answers);
+    let mut found = vec![None; ranges.len()];
     let shared = Arc::clone(shared);
     async move {
         for (peer, batch, answer) in answers.await {

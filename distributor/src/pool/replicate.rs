@@ -65,7 +65,8 @@ impl Shared {
         change: Change,
         mut answers: FuturesUnordered<impl Future<Output = Answer>>,
     ) -> Result<(), ReplicationError> {
-        let (mut write, mut waited) = (ReplicatedWrite::new(peers), Duration::ZERO);
+        let mut write = ReplicatedWrite::new(peers);
+        let mut waited = Duration::ZERO;
         self.avoid_slow();
         loop {
             let event = if write.has_failed() && matches!(change, Change::Append(_)) {

@@ -193,7 +193,8 @@ impl Request {
             }
             Request::Delete { epoch, blocks } => (DELETE, 0, encode(&(epoch, blocks))),
             Request::List { volume, after } => {
-                let (volume, after) = (volume.map_or(0, VolumeId::get), after.as_slice().to_vec());
+                let volume = volume.map_or(0, VolumeId::get);
+                let after = after.as_slice().to_vec();
                 (LIST, u8::from(!after.is_empty()), encode(&(volume, after)))
             }
             Request::Suspect { block } => (SUSPECT, 0, encode(&block)),

@@ -119,8 +119,8 @@ impl Pass<'_> {
         }
         let states = self.context.ask_states(questions).await;
         let count = |local: &Local| {
-            let (goal, sealed) =
-                (local.goal_with_place(this_peer)?, RemoteCopy::Sealed(local.state.seal()?));
+            let goal = local.goal_with_place(this_peer)?;
+            let sealed = RemoteCopy::Sealed(local.state.seal()?);
             let is_there = |(name, peer): &(BlockRef, PeerId)| {
                 *peer == this_peer
                     || states.get(name).and_then(|states| states.get(peer)) == Some(&sealed)
@@ -199,7 +199,8 @@ impl Pass<'_> {
         tasks: &'t [Task],
         cooling_ends: Instant,
     ) -> Vec<&'t Task> {
-        let (context, mut running) = (self.context, Vec::new());
+        let context = self.context;
+        let mut running = Vec::new();
         for task @ Task { job, size, .. } in tasks {
             let bytes = job.make.len() as u64 * u64::from(*size);
             let is_made = async move {

@@ -82,7 +82,8 @@ impl Rebalancer {
         metadata: Arc<dyn MetadataService>,
         view: View,
     ) -> Self {
-        let (this_peer, service) = (server.identity().peer, Arc::clone(server.service()));
+        let this_peer = server.identity().peer;
+        let service = Arc::clone(server.service());
         let context = context(this_peer, service, peers, metadata, view, StoreWork::OnThreads);
         Self::spawn(workers, context, rand::random())
     }
@@ -205,7 +206,8 @@ impl Worker for Passes {
     async fn wait(&mut self) {
         let Self { context, trigger, changes, backoff, survey, surveyed, last } = self;
         let Some(outcome) = last.take() else { return };
-        let (service, blocks) = (&context.service, surveyed.1);
+        let service = &context.service;
+        let blocks = surveyed.1;
         let is_done = !outcome.is_unfinished() && !outcome.found_gaps;
         if outcome.made_progress || is_done {
             backoff.reset();
@@ -259,10 +261,12 @@ impl Worker for Passes {
         let service = &self.context.service;
         service.retry_repairs();
         service.record_usage();
-        let (began, blocks) = (Instant::now(), service.inventory());
+        let began = Instant::now();
+        let blocks = service.inventory();
         let is_outdated = !is_same || self.surveyed.0 + PERIOD < began || self.surveyed.1 != blocks;
         if is_outdated || self.survey.is_none() {
-            (self.survey, self.surveyed) = (None, (began, blocks));
+            self.survey = None;
+            self.surveyed = (began, blocks);
         }
         let outcome = Pass::run(&self.context, run, &mut self.survey).await;
         tracing::debug!(?outcome, elapsed = ?began.elapsed(), "finished a pass over all blocks");
@@ -365,11 +369,13 @@ impl Changes {
 
     /// Records the inputs of the next count. Returns whether they are the same as for the last one.
     fn record(&mut self) -> bool {
-        let (inputs, health) = (Inputs::of(&self.view.read()), Arc::clone(&self.health.borrow()));
+        let inputs = Inputs::of(&self.view.read());
+        let health = Arc::clone(&self.health.borrow());
         let is_same = inputs.places == self.last_inputs.places
             && inputs.marks == self.last_inputs.marks
             && health == self.last_health;
-        (self.last_inputs, self.last_health) = (inputs, health);
+        self.last_inputs = inputs;
+        self.last_health = health;
         is_same
     }
 

@@ -110,7 +110,8 @@ impl Pass<'_> {
             .iter()
             .flat_map(|sealed| sealed.targets.peers.iter().map(|peer| (sealed.block, *peer)))
             .collect();
-        let (confirmed, version) = (self.confirm(places).await, self.ring.version());
+        let confirmed = self.confirm(places).await;
+        let version = self.ring.version();
         let is_confirmed = |sealed: &&SealedBlock| {
             let by = |&peer: &PeerId| confirmed.get(&(sealed.block, peer)) == Some(&sealed.seal);
             sealed.targets.peers.iter().all(by)

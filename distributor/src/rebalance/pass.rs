@@ -231,7 +231,8 @@ impl<'a> Pass<'a> {
     }
 
     fn plan(&self, sealed: SealedBlock, replies: &BTreeMap<PeerId, RemoteCopy>) -> Planned {
-        let (this_peer, SealedBlock { seal, targets, .. }) = (self.context.this_peer, &sealed);
+        let this_peer = self.context.this_peer;
+        let SealedBlock { seal, targets, .. } = &sealed;
         // Daemons before level 9 do not take turns in pushing, and there is no cold data while they run.
         let turn = targets.cold.as_ref().map_or(0, |_| seal.crc as usize);
         let mut plan = plan_block(this_peer, *seal, &targets.peers, replies, turn);
@@ -422,7 +423,9 @@ impl<'a> Pass<'a> {
                         ..2 if copies.wanted > 1 => Urgency::LastCopy,
                         _ => Urgency::Normal,
                     };
-                    let (context, block, seal) = (self.context.clone(), sealed.block, sealed.seal);
+                    let context = self.context.clone();
+                    let block = sealed.block;
+                    let seal = sealed.seal;
                     let moved = async move {
                         (
                             at,

@@ -46,13 +46,15 @@ impl Scrubber {
 
     /// Verifies the next copy. Returns whether it is damaged.
     async fn verify_next(&self) -> bool {
-        let (context, service) = (&self.context, &self.context.service);
+        let context = &self.context;
+        let service = &self.context.service;
         let mut position = service.counters().scrub;
         let next = service.store().list(position.last, 1).pop();
         let before = std::mem::replace(&mut position.last, next.map(|(block, _)| block));
         position.verified += 1;
         if reaches(before, position.last, position.start) {
-            (position.verified, position.ended_ms) = (0, Some(now_ms()));
+            position.verified = 0;
+            position.ended_ms = Some(now_ms());
         }
         let mut is_damaged = false;
         if let Some((block, BlockState::Sealed(_))) = next
@@ -71,7 +73,8 @@ impl Scrubber {
         let Context { service, pacer, .. } = &self.context;
         {
             let position = &mut service.counters().scrub;
-            (position.start, position.verified) = (position.last, 0);
+            position.start = position.last;
+            position.verified = 0;
         }
         let mut damaged = 0;
         while !run.must_stop() {
@@ -119,7 +122,8 @@ impl Worker for Scrubber {
 }
 
 pub(crate) fn scrub_progress(service: &StoreService) -> Scrub {
-    let (blocks, counters) = (service.store().stored_blocks(), *service.counters());
+    let blocks = service.store().stored_blocks();
+    let counters = *service.counters();
     let left_ms =
         pause(blocks).as_millis() * u128::from(blocks.saturating_sub(counters.scrub.verified) + 1);
     Scrub { left_ms: left_ms.try_into().ok(), ended_ms: counters.scrub.ended_ms }

@@ -199,7 +199,9 @@ impl<'a> Tally<'a> {
 
     /// Begins a round. The remaining work is counted again in each round.
     pub(super) fn begin_round(&mut self, round: Round) {
-        (self.round, self.outcome.to_retry, self.outcome.blocked) = (round, 0, 0);
+        self.round = round;
+        self.outcome.to_retry = 0;
+        self.outcome.blocked = 0;
     }
 
     pub(super) fn finish(self) -> Outcome {

@@ -71,7 +71,8 @@ impl Local {
         targets: Targets,
         block_size: u32,
     ) -> Self {
-        let (block, copies) = (name.whole(), targets.peers.len());
+        let block = name.whole();
+        let copies = targets.peers.len();
         let length = state.seal().map(|seal| seal.length);
         let in_pieces = volume.coding_at_length(&name, length, block_size).map(|coding| {
             let places = coding.code.pieces().zip(placer.piece_places(&block, &coding));
@@ -140,7 +141,8 @@ impl Finder {
         block: &BlockRef,
         has_room: impl Fn(PeerId) -> bool,
     ) -> Targets {
-        let (ring, this_peer) = (placer.ring(), self.this_peer);
+        let ring = placer.ring();
+        let this_peer = self.this_peer;
         let places = |layout: &Layout| placer.places_in(block, &BTreeSet::new(), layout);
         let mut is_short = |layout: &Layout| {
             *self
@@ -157,7 +159,8 @@ impl Finder {
         let mut layout = cold.clone().unwrap_or_else(|| volume.young_layout(block, ring));
         // No operator can give a deleted volume another class or home, and it must not hold up a drain.
         if volume.trashed.is_some() && cold.is_none() && is_short(&layout) {
-            (layout.class, layout.home) = (None, None);
+            layout.class = None;
+            layout.home = None;
         }
         let peers = placer.targets(block, &layout);
         let is_cold_place =

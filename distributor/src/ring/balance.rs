@@ -79,8 +79,8 @@ impl Trial {
         // Keep the sum equal to that of the sizes, so a member that an older program adds gets about its share.
         let scale = sizes.sum::<f64>() / weights.clone().sum::<f64>();
         for (member, weight) in ring.members.iter_mut().zip(weights) {
-            (member.size, member.weight) =
-                (Some(member.size()), (weight * scale).round().max(1.0) as u64);
+            member.size = Some(member.size());
+            member.weight = (weight * scale).round().max(1.0) as u64;
         }
         ring
     }
@@ -110,7 +110,8 @@ impl Balancer<'_> {
         }
         let demand = self.demand(ring);
         let mut best = demand.trial(ring.clone());
-        let (before, mut power) = (best.evenness(), 1.0);
+        let before = best.evenness();
+        let mut power = 1.0;
         for _ in 0..ROUNDS {
             if best.evenness() >= GOOD || power < 0.2 {
                 break;
@@ -138,8 +139,8 @@ impl Balancer<'_> {
             (it.peer, Usage { used_blocks: 0, geometry }.room())
         };
         let rooms = ring.members.iter().map(room).collect();
-        let (mut pools, mut allowed) =
-            (self.pools(ring, &rooms), vec![f64::MIN_POSITIVE; ring.members.len()]);
+        let mut pools = self.pools(ring, &rooms);
+        let mut allowed = vec![f64::MIN_POSITIVE; ring.members.len()];
         pools.retain(|form, stored| {
             let usable = form.usable(ring, &rooms);
             for (member, allowed) in ring.members.iter().zip(&mut allowed) {
@@ -170,7 +171,8 @@ impl Balancer<'_> {
                 continue;
             };
             // The metadata does not say how much data is young, so assume a tenth.
-            let (used, young) = (head.used_bytes as f64, volume.first_form(ring));
+            let used = head.used_bytes as f64;
+            let young = volume.first_form(ring);
             *pools.entry(young).or_default() += used * 0.1;
             *pools.entry(volume.final_form(ring)).or_default() += used * 0.9;
         }
@@ -182,7 +184,8 @@ impl Balancer<'_> {
 fn shares(placer: &Placer, form: &BlockForm) -> Vec<f64> {
     let members = &placer.ring.members;
     let (BlockForm::Copies(layout), RingKind::Ketama) = (form, placer.ring.kind) else {
-        let (mut counts, samples) = (BTreeMap::new(), SAMPLES * members.len() as u64);
+        let mut counts = BTreeMap::new();
+        let samples = SAMPLES * members.len() as u64;
         let part = ((samples * form.parts(&placer.ring).1) as f64).recip();
         for peer in (0..samples).flat_map(|number| placer.sample(number, form)) {
             *counts.entry(peer).or_default() += part;
@@ -194,7 +197,8 @@ fn shares(placer: &Placer, form: &BlockForm) -> Vec<f64> {
         |one: &RingMember| members.iter().map(|it| levels_shared(&one.zone, &it.zone)).collect();
     let shared: Vec<Vec<usize>> = members.iter().map(row).collect();
     let is_used: Vec<bool> = members.iter().map(|it| !it.is_away && it.suits(layout)).collect();
-    let (mut shares, copies) = (vec![0.0; members.len()], layout.copies as usize);
+    let mut shares = vec![0.0; members.len()];
+    let copies = layout.copies as usize;
     placer.points.for_each_arc(|length, walk| {
         let mut walk = walk.iter().copied().filter(|at| is_used[*at]);
         let order = spread(&mut walk, layout, |one, other| shared[one][other]);

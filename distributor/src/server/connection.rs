@@ -281,7 +281,8 @@ impl Session<'_> {
     /// because this thread also serves other connections.
     async fn raise_epoch(&self, request: &Request) {
         let Request::Append(append) = request else { return };
-        let (volume, epoch) = (append.block.volume, append.epoch);
+        let volume = append.block.volume;
+        let epoch = append.epoch;
         let service = &self.server.inner.service;
         if service.is_unseen_epoch(volume, epoch) {
             self.flush();

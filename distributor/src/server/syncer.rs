@@ -36,7 +36,8 @@ pub(super) struct Syncer {
 
 impl Syncer {
     pub(super) fn start(service: Arc<StoreService>) -> std::io::Result<Self> {
-        let ((wake, woken), waiters) = (sync_channel(1), Arc::default());
+        let (wake, woken) = sync_channel(1);
+        let waiters = Arc::default();
         let syncer = Self { service: Arc::clone(&service), waiters: Arc::clone(&waiters), wake };
         let work = move || woken.iter().for_each(|()| run(&service, &waiters));
         thread::Builder::new().name("torus-sync".to_owned()).spawn(work)?;

@@ -121,7 +121,8 @@ pub(super) fn fetch(
 fn around_lost_sectors(store: &dyn BlockStore, block: BlockRef, length: u32) -> Option<Bytes> {
     const SECTOR: usize = 512;
     let mut data = vec![0; length as usize];
-    let (mut good, mut lost) = (None, Vec::new());
+    let mut good = None;
+    let mut lost = Vec::new();
     for (sector, offset) in data.chunks_mut(SECTOR).zip((0..).step_by(SECTOR)) {
         match store.read(block, offset, sector) {
             Ok(()) => good = Some(offset),

@@ -73,7 +73,8 @@ impl DiskTimes {
 
     /// Adds a latency to the moving average, with a weight of `sixteenths`/16 if it is below it, and of 1/16 otherwise.
     fn add(&mut self, took: Duration, sixteenths: u64) {
-        let (took, mean) = (micros(took), &mut self.mean_micros);
+        let took = micros(took);
+        let mean = &mut self.mean_micros;
         let weight = if took < *mean { sixteenths } else { 1 };
         *mean = if *mean == 0 { took } else { (*mean * (16 - weight) + took * weight) / 16 };
         self.current = (self.current.0 + took, self.current.1 + 1);

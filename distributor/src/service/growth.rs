@@ -44,14 +44,16 @@ impl Growth {
 
     /// The rate of the slowest third of the `period` before `now`, if the samples cover it.
     fn sustained(&self, period: Duration, blocks: i64, now: Instant) -> Option<i64> {
-        let (mut end, mut at_end) = (now, blocks);
+        let mut end = now;
+        let mut at_end = blocks;
         let mut slowest = i64::MAX;
         for part in 1..=3 {
             let older = self.samples.partition_point(|(at, _)| now - *at >= period / 3 * part);
             let (start, at_start) = self.samples[older.checked_sub(1)?];
             let scaled = (at_end - at_start).saturating_mul(DAY.as_secs().cast_signed());
             slowest = slowest.min(scaled.checked_div((end - start).as_secs().cast_signed())?);
-            (end, at_end) = (start, at_start);
+            end = start;
+            at_end = at_start;
         }
         Some(slowest)
     }

@@ -101,7 +101,7 @@ impl Disk {
         let options = AttachOptions {
             index,
             sector_size: self.options.sector_size,
-            time_limit: self.options.time_limit(),
+            patience: self.options.time_limit(),
             // A udev rule makes /dev/torus/NAME of it.
             backend: Some(self.backend.clone()),
         };

@@ -139,8 +139,9 @@ impl Scheduler {
                 // The writer has excluded a peer from a window.
                 let is_odd = volume.windows.iter().any(|it| !it.excluded.is_empty());
                 let is_flawed = volume.census().is_some_and(is_unsettled);
-                (new.due, new.counted, new.is_unsettled) =
-                    (old.due, old.counted, old.is_unsettled || is_flawed);
+                new.due = old.due;
+                new.counted = old.counted;
+                new.is_unsettled = old.is_unsettled || is_flawed;
                 // The peer that was responsible for the volume before may have overwritten the census with an older
                 // one.
                 if volume.census().is_some_and(|census| !self.round.is_that_of(census)) {
@@ -211,7 +212,9 @@ impl Scheduler {
         }
         self.short_since =
             (answering != poll.situation.up).then(|| self.short_since.unwrap_or(now));
-        (self.damage, self.answering, self.progress) = (damage, answering, progress);
+        self.damage = damage;
+        self.answering = answering;
+        self.progress = progress;
         self.reported_damage[1] = self.reported_damage[0];
         let mut due: Vec<_> =
             self.entries.iter().filter(|(_, it)| self.is_its_turn(it, now)).collect();

@@ -112,7 +112,8 @@ impl Machine {
              blocks of later volumes are kept until you run 'torusctl metadata forget-lost'",
             self.state.generation() + 1
         );
-        let (kind, subject) = ("metadata-recovered".to_owned(), address.to_owned());
+        let kind = "metadata-recovered".to_owned();
+        let subject = address.to_owned();
         let incident = crate::model::Incident { at_ms: now_ms, kind, subject, message };
         let record = Command::RecordIncident(incident);
         if record.level() <= self.state.level() {

@@ -447,8 +447,8 @@ impl RingMember {
     pub fn resize(&mut self, size: u64) {
         let weight =
             (u128::from(self.weight) * u128::from(size)).div_ceil(self.size().max(1).into());
-        (self.weight, self.size) =
-            (weight.try_into().unwrap_or(u64::MAX), self.size.and(Some(size)));
+        self.weight = weight.try_into().unwrap_or(u64::MAX);
+        self.size = self.size.and(Some(size));
     }
 
     /// A member that is not away.

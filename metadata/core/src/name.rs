@@ -70,7 +70,8 @@ impl FromStr for Source {
             ("", _) => Err(NameError::NoVolume { text: shown() }),
             (_, Some("")) => Err(NameError::NoSnapshot { text: shown() }),
             (_, Some(snapshot)) => {
-                let (volume, snapshot) = (volume.to_owned(), snapshot.to_owned());
+                let volume = volume.to_owned();
+                let snapshot = snapshot.to_owned();
                 Ok(Self::Snapshot(SnapshotName { volume, snapshot }))
             }
             (_, None) => Ok(Self::Volume(volume.to_owned())),

@@ -126,7 +126,8 @@ impl AdminClient {
     /// is asked to create something: if it does not answer, the outcome is unknown.
     async fn find_site(&self) -> Result<Site<'_>, AdminError> {
         let mut round = Round::default();
-        let (mut unassigned, mut denied) = (None, None);
+        let mut unassigned = None;
+        let mut denied = None;
         for address in &self.addresses {
             match status_of(&self.links, address, None).await {
                 Ok(Ok(status)) => return Ok(Site::Member(address, Box::new(status))),

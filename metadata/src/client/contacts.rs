@@ -138,7 +138,8 @@ impl Contacts {
             return;
         }
         self.learned = members.into_iter().collect();
-        let (learned, seeds) = (&self.learned, &self.seeds);
+        let learned = &self.learned;
+        let seeds = &self.seeds;
         self.channels.retain(|address, _| learned.contains(address) || seeds.contains(address));
     }
 

@@ -168,7 +168,8 @@ impl Admin {
         let caller = caller(request);
         access::check(&self.0.replica.read().state, caller.as_ref(), needs)?;
         if let Some(caller) = caller.filter(|_| needs != Privilege::Any) {
-            let (change, host) = (request.get_ref(), caller.address);
+            let change = request.get_ref();
+            let host = caller.address;
             tracing::info!(user = %caller, %host, ?change, "administration");
         }
         Ok(())
@@ -256,7 +257,8 @@ impl AdminService for Admin {
         };
         self.check(&change, needs)?;
         let core = &self.0;
-        let (caller, asked) = (caller(&change), change.get_ref().clone());
+        let caller = caller(&change);
+        let asked = change.get_ref().clone();
         let change = async {
             match change.into_inner() {
                 Change::Join(applicant) => self.add_member(applicant).await,
@@ -286,7 +288,8 @@ impl AdminService for Admin {
     }
 
     async fn workers(&self, request: Request<WorkersRequest>) -> Answer<WorkersReply> {
-        let (core, caller) = (&self.0, caller(&request));
+        let core = &self.0;
+        let caller = caller(&request);
         match request.get_ref() {
             None => access::check(&core.replica.read().state, caller.as_ref(), Privilege::Viewer)?,
             Some((action, name)) => {

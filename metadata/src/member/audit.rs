@@ -52,7 +52,8 @@ fn add(core: &Arc<Core>, caller: Option<Caller>, mut change: String) {
     if core.replica.read().state.level() < FeatureLevel(5) {
         return;
     }
-    let (client, entry) = (core.client(), AuditEntry { at_ms: now_ms(), user, host, change });
+    let client = core.client();
+    let entry = AuditEntry { at_ms: now_ms(), user, host, change };
     core.spawn(async move {
         if let Err(error) = client.execute(Command::RecordChange(entry.clone())).await {
             tracing::warn!(%error, user = entry.user, change = entry.change, "cannot add to the audit trail");

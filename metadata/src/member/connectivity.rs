@@ -104,7 +104,8 @@ fn newer_generation(core: &Core, others: &[(String, GroupStatus)]) -> Option<For
         state.global().map(|_| state.generation())?
     };
     let (address, found) = others.iter().find(|(_, found)| found.generation > own)?;
-    let (address, dir) = (address.clone(), core.options.dir.clone());
+    let address = address.clone();
+    let dir = core.options.dir.clone();
     Some(FormerGeneration { own, present: found.generation, address, dir })
 }
 

@@ -206,7 +206,8 @@ impl Core {
     /// Sets the state to running.
     pub(super) fn set_running(&self) {
         if let Some(node) = self.node() {
-            let (cluster, node) = (self.cluster(&node), NodeId(node.identity().node));
+            let cluster = self.cluster(&node);
+            let node = NodeId(node.identity().node);
             self.set_state(MemberState::Running { cluster, node });
         }
     }
@@ -397,7 +398,8 @@ impl Backend for Core {
             Ok(node) => node,
             Err(failure) => return failed(failure),
         };
-        let (mut is_connected, stop) = (self.is_connected.subscribe(), self.stop.clone());
+        let mut is_connected = self.is_connected.subscribe();
+        let stop = self.stop.clone();
         let stopped = stop.clone();
         let items = crate::server::watches::watch(&self.replica, from, filter, async move {
             // The state of this member may be out of date, so the client should watch another one.

@@ -31,7 +31,8 @@ pub(super) async fn prepare(
     core: &Core,
     divergence: Divergence,
 ) -> Result<Incident, torus_raft::Error> {
-    let (options, address) = (core.raft_options(), &core.options.address);
+    let options = core.raft_options();
+    let address = &core.options.address;
     let mut message = format!(
         "the peer at {address} has replaced its metadata by that of the others: {divergence}"
     );

@@ -62,7 +62,8 @@ async fn lead_from_fast_disk(core: &Core, node: &RaftNode, status: &Status) {
 
 /// Safer voters than the present ones, if the group can change to them now.
 async fn better_voters(core: &Core, status: &Status) -> Option<BTreeSet<u64>> {
-    let (mut choice, last) = (unasked_choice(core, status), status.last_log.unwrap_or(0));
+    let mut choice = unasked_choice(core, status);
+    let last = status.last_log.unwrap_or(0);
     'choosing: loop {
         let voters = choice.balanced()?;
         // Only those are asked that would get a vote.

@@ -101,7 +101,8 @@ pub(super) fn check_hosts(members: &[torus_raft::Member], address: &str) -> Resu
 
 /// Rejects a daemon that does not support the feature level of the cluster.
 fn check_level(core: &Core, applicant: &Applicant) -> Result<(), Denied> {
-    let (known, needed) = (applicant.level, core.replica.read().state.level());
+    let known = applicant.level;
+    let needed = core.replica.read().state.level();
     if known < needed { Err(Denied::Level { known, needed }) } else { Ok(()) }
 }
 

@@ -21,7 +21,8 @@ const TIEBREAKER_CHECKS: u32 = 16;
 /// Hands over the leadership while the disk has no room for commands, and if this daemon only votes: a tiebreaker is
 /// often small or far away. A full one does not wait for a change of the group, which can take long.
 pub(super) async fn keep_fit(core: Arc<Core>, node: Arc<RaftNode>) {
-    let (mut leadership, mut checks) = (node.leadership(), 0_u32);
+    let mut leadership = node.leadership();
+    let mut checks = 0_u32;
     while leadership.wait_for(|now| now.is_self).await.is_ok() {
         tokio::time::sleep(CHECK_INTERVAL).await;
         checks = checks.wrapping_add(1);

@@ -252,7 +252,8 @@ async fn try_join(core: &Core, targets: &[String], damage: Option<&Damage>) -> J
         },
         None => targets.to_vec(),
     };
-    let (peer, level) = (core.options.peer, core.tuning.level);
+    let peer = core.options.peer;
+    let level = core.tuning.level;
     let applicant = Applicant { peer, address: core.options.address.clone(), level };
     let cluster = AdminClient::over(core.tuning.dial.clone(), targets.iter().cloned());
     match cluster.join(applicant).await {

@@ -24,7 +24,8 @@ const REMINDER: u32 = 20;
 
 /// Tells the others the address of this member, while the group has another one for it.
 pub(super) async fn announce(core: Arc<Core>, node: Arc<RaftNode>) {
-    let (id, own) = (NodeId(node.identity().node), &core.options.address);
+    let id = NodeId(node.identity().node);
+    let own = &core.options.address;
     let is_outdated = || {
         let applied = core.replica.read().state.group().members.clone();
         let mut known =

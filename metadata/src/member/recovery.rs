@@ -122,7 +122,8 @@ impl OfflineMember {
         address: &str,
         peer: PeerId,
     ) -> Result<Restored, RecoverError> {
-        let (cluster, last) = (self.cluster(), self.recovered.last);
+        let cluster = self.cluster();
+        let last = self.recovered.last;
         let origin = format!("the peer at {address}");
         let (machine, node) = self.machine.into_new_group(now_ms(), (peer, address), &origin);
         let generation = machine.state.generation();

@@ -47,7 +47,8 @@ fn spare(voters: &BTreeSet<u64>, silent: &BTreeSet<u64>) -> Option<usize> {
 impl VoterChoice {
     /// The new voters, if they should change.
     pub(super) fn balanced(&self) -> Option<BTreeSet<u64>> {
-        let (best, count) = (self.best(), self.voters.len());
+        let best = self.best();
+        let count = self.voters.len();
         let is_due = best_count(count, self.voters_max) != count
             || self.safety(&best) > self.safety(&self.voters);
         (is_due && best != self.voters).then_some(best)

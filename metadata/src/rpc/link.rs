@@ -43,7 +43,8 @@ impl Links {
         let Some(cluster) = self.cluster.clone() else {
             return Some(Link::Unchecked(self.dial.channel(&endpoint)));
         };
-        let (dial, last) = (self.dial.clone(), Mutex::default());
+        let dial = self.dial.clone();
+        let last = Mutex::default();
         Some(Link::Checked(Arc::new(CheckedLink { dial, endpoint, cluster, last })))
     }
 }

@@ -51,7 +51,8 @@ struct Server(mpsc::Sender<ReceivedOrder>);
 impl Orders for Server {
     async fn run(&self, request: Request<ByteVec>) -> Result<Response<ByteVec>, Status> {
         let stopped = || Status::unavailable("the daemon is shutting down");
-        let (caller, (answer, answered)) = (caller(&request), oneshot::channel());
+        let caller = caller(&request);
+        let (answer, answered) = oneshot::channel();
         let order = ReceivedOrder { caller, body: request.into_inner().into(), answer };
         self.0.send(order).await.map_err(|_| stopped())?;
         Ok(Response::new(answered.await.map_err(|_| stopped())?.into()))

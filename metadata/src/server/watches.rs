@@ -50,7 +50,8 @@ fn advance(
 ) -> Result<Option<Vec<WatchItem>>, Failure> {
     let history = &replica.read().history;
     let changes = history.after(*from).ok_or(Failure::Compacted(history.compacted()))?;
-    let (before, mut items) = (*from, Vec::new());
+    let before = *from;
+    let mut items = Vec::new();
     for (revision, events) in changes.take(BATCH) {
         let events: Vec<_> = events.iter().filter(|it| filter.matches(it)).cloned().collect();
         items.extend((!events.is_empty()).then_some(WatchItem::Events { revision, events }));

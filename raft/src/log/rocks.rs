@@ -182,7 +182,8 @@ impl Records for Rocks {
     }
 
     fn write(&self, changes: &[Change<'_>], sync: bool) -> io::Result<()> {
-        let (log, meta) = (self.log()?, self.meta()?);
+        let log = self.log()?;
+        let meta = self.meta()?;
         let mut batch = WriteBatch::default();
         for change in changes {
             match *change {

@@ -85,7 +85,8 @@ impl Content {
             };
             let end = last.map_or(0, |id| id.index + 1);
             let tail = Tail::new(end, TAIL_SIZE);
-            let (committed, lost) = (log_id(open, COMMITTED)?, log_id(open, LOST)?);
+            let committed = log_id(open, COMMITTED)?;
+            let lost = log_id(open, LOST)?;
             let landmarks = message::<proto::Landmarks>(open, LANDMARKS)?.unwrap_or_default();
             let landmarks = landmarks.ids.into_iter().map(Into::into).collect();
             let committed_is_due = false;
@@ -171,7 +172,8 @@ impl LogStore {
         let excess = state.landmarks.len().saturating_sub(LANDMARKS_MAX);
         state.landmarks.drain(..excess);
         let ids = state.landmarks.iter().map(|id| (*id).into()).collect();
-        let (value, done) = (proto::Landmarks { ids }.encode_to_vec(), oneshot::channel().0);
+        let value = proto::Landmarks { ids }.encode_to_vec();
+        let done = oneshot::channel().0;
         self.0.writer.submit(Op::Put { name: LANDMARKS, value, done })
     }
 
@@ -259,7 +261,8 @@ impl LogStore {
             let state = self.0.state.lock();
             let start = start.max(state.first);
             if start >= state.tail.first() {
-                let (mut size, mut entries) = (0, Vec::new());
+                let mut size = 0;
+                let mut entries = Vec::new();
                 for (entry, more) in state.tail.from(start) {
                     size += more;
                     if entry.log_id.index >= end || (size > size_max && !entries.is_empty()) {
@@ -285,7 +288,8 @@ impl LogStore {
                 let start = start.max(state.first);
                 (open.entries(start)?, start, end.min(state.next()).min(state.tail.first()))
             };
-            let (mut size, mut entries) = (0, Vec::new());
+            let mut size = 0;
+            let mut entries = Vec::new();
             for index in start..end {
                 let (found, value) = items.next().transpose()?.unwrap_or_default();
                 if found != index || value.is_empty() {

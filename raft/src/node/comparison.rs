@@ -61,7 +61,8 @@ impl Comparer {
         sleep(LEAD_TIME).await;
         let index = last() + last().saturating_sub(before) / 2;
         let metrics = Watcher::of(&self.raft).now();
-        let (leader, members) = (metrics.vote.leader_id, metrics.membership_config.membership());
+        let leader = metrics.vote.leader_id;
+        let members = metrics.membership_config.membership();
         let mut links: Vec<Link> = members
             .nodes()
             .filter(|(node, _)| self.network.confirmed().follows(**node, leader))

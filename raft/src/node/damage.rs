@@ -25,7 +25,8 @@ impl RaftNode {
     /// Moves the log and the snapshots of a stopped node to the returned, new folder. The folder of `options` can then
     /// [join](Self::join) a group. After an interruption it is still damaged.
     pub fn set_aside(options: &Options) -> Result<PathBuf, Error> {
-        let (dir, storage) = (&options.dir, &options.storage);
+        let dir = &options.dir;
+        let storage = &options.storage;
         let name = |number: usize| dir.join(format!("damaged-{number}"));
         let kept = name(1 + (1..).take_while(|number| name(*number).exists()).count());
         let set_aside = || {

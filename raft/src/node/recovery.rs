@@ -74,7 +74,8 @@ impl RaftNode {
         }
         let blocking = Blocking::of(&*options.storage);
         let open = {
-            let (dir, storage) = (dir.clone(), options.storage.clone());
+            let dir = dir.clone();
+            let storage = options.storage.clone();
             move || {
                 let database = Arc::new(Database::open(&*storage, &log_dir(&dir))?);
                 let Some((identity, _)) = database.identity()? else {
@@ -150,7 +151,8 @@ impl RaftNode {
             last_membership: StoredMembership::new(Some(first), members),
         };
         let dir = options.dir.clone();
-        let (blocking, latency) = (Blocking::of(&*options.storage), options.storage.latency());
+        let blocking = Blocking::of(&*options.storage);
+        let latency = options.storage.latency();
         let write = move || {
             let snapshots = SnapshotStore::open(&snapshot_dir(&dir), identity.group, blocking)?;
             snapshots.write(&meta, state).map_err(|source| Error::Io { path: dir, source })?;

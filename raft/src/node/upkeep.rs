@@ -57,7 +57,8 @@ impl Upkeep {
     }
 
     fn pass(&mut self, roster: Option<Roster>) -> io::Result<()> {
-        let (has_log, has_snapshot) = (self.log.tend()?, self.snapshots.is_whole());
+        let has_log = self.log.tend()?;
+        let has_snapshot = self.snapshots.is_whole();
         let has_roster = self.stored.is_none() || Roster::path(&self.dir).exists();
         self.misses = if has_log && has_snapshot && has_roster { 0 } else { self.misses + 1 };
         if self.misses >= MISSES {
@@ -69,7 +70,8 @@ impl Upkeep {
                 self.snapshots.rewrite()?;
                 tracing::warn!("the Raft snapshot was deleted; it was written again");
             }
-            (self.stored, self.misses) = (None, 0);
+            self.stored = None;
+            self.misses = 0;
         }
         if self.stored.is_none() {
             self.stored = Roster::read(&self.dir)?;

@@ -95,7 +95,8 @@ fn check(file: &File) -> Result<(), SnapshotError> {
     let mut out = CrcWriter::new(io::sink());
     let mut summed = reader.by_ref().take(size.saturating_sub(CRC_LEN));
     io::copy(&mut summed, &mut out).map_err(read_error)?;
-    let (expected, found) = (u32::from_le_bytes(read_array(&mut reader)?), out.crc.finalize());
+    let expected = u32::from_le_bytes(read_array(&mut reader)?);
+    let found = out.crc.finalize();
     if found == expected { Ok(()) } else { Err(SnapshotError::Checksum { found, expected }) }
 }
 

@@ -60,7 +60,8 @@ impl SnapshotStore {
             current = Some(Current { meta, path: newest.clone(), file: Arc::new(file) });
         }
         let current = Mutex::new(current);
-        let (publishing, temp_count) = (Mutex::default(), AtomicU64::new(0));
+        let publishing = Mutex::default();
+        let temp_count = AtomicU64::new(0);
         Ok(Self { dir: dir.to_owned(), group, current, publishing, temp_count, blocking })
     }
 

@@ -58,7 +58,8 @@ impl Link {
                 _ => return Err(io::Error::other("it cannot show its log")),
             };
             self.connection = Some(connection);
-            let (leader, theirs) = (vote.leader_id, excerpt.vote.map(Into::into));
+            let leader = vote.leader_id;
+            let theirs = excerpt.vote.map(Into::into);
             match self.network.compare(excerpt, leader).await? {
                 Comparison::Compatible => {}
                 Comparison::FalseTail(index) => self.truncate(vote, index).await?,
@@ -103,7 +104,8 @@ impl Link {
         divergence: proto::Divergence,
         metrics: &Metrics,
     ) -> bool {
-        let (members, leader) = (&metrics.membership_config, metrics.vote.leader_id);
+        let members = &metrics.membership_config;
+        let leader = metrics.vote.leader_id;
         let follows =
             |node: &u64| *node == metrics.id || self.network.confirmed().follows(*node, leader);
         let discard = proto::Discard {

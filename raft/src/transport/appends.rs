@@ -60,7 +60,8 @@ impl Link {
         outcome: Outcome,
         request: &InFlight,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let (confirmed, leader) = (self.network.confirmed(), request.leader);
+        let confirmed = self.network.confirmed();
+        let leader = request.leader;
         let response = match decode(outcome, request)? {
             AppendEntriesResponse::HigherVote(vote) => {
                 AppendEntriesResponse::HigherVote(self.deposing(leader, vote))
@@ -98,7 +99,8 @@ impl Link {
         S: Stream<Item = Request> + Send + Unpin + 's,
     {
         let connection = self.connection.take();
-        let (in_flight, delayed) = (VecDeque::new(), None);
+        let in_flight = VecDeque::new();
+        let delayed = None;
         let appends = AppendStream {
             link: self,
             input,
@@ -264,7 +266,8 @@ impl<S: Stream<Item = Request> + Send + Unpin> AppendStream<'_, S> {
 
     async fn send(&mut self, request: Request) -> Result<(), RpcError> {
         let in_flight = InFlight::new(&request, self.base_timeout);
-        let (request, kept) = (self.link.request(encode(request)), self.connection.take());
+        let request = self.link.request(encode(request));
+        let kept = self.connection.take();
         let sent = timeout_at(in_flight.deadline, self.link.send(kept, &request)).await;
         let sent = self.link.in_time(RPCTypes::AppendEntries, in_flight.timeout, sent)?;
         self.connection = Some(sent);
@@ -277,7 +280,8 @@ impl InFlight {
     fn new(request: &Request, base_timeout: Duration) -> Self {
         let has_entries = !request.entries.is_empty();
         let timeout = if has_entries { base_timeout * APPEND_TIMEOUT_FACTOR } else { base_timeout };
-        let (leader, previous) = (request.vote.leader_id, request.prev_log_id);
+        let leader = request.vote.leader_id;
+        let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let deadline = Instant::now() + timeout;
         Self { leader, previous, last, has_entries, timeout, deadline }

@@ -120,7 +120,8 @@ impl Network {
     }
 
     pub(crate) fn link(&self, target: u64, address: &str) -> Link {
-        let (network, address) = (self.clone(), address.to_owned());
+        let network = self.clone();
+        let address = address.to_owned();
         Link { network, target, address, connection: None, connecting: None, last_heartbeat: None }
     }
 }
@@ -159,12 +160,14 @@ impl Link {
         let mut all = self.network.elections.lock();
         all.retain(|_, kept| kept.since.elapsed() < ELECTION_PAUSE);
         if let Some(kept) = all.remove(&(self.target, self.address.clone())) {
-            (self.connection, self.connecting) = (kept.connection, kept.connecting);
+            self.connection = kept.connection;
+            self.connecting = kept.connecting;
         }
     }
 
     pub(super) fn keep_for_election(&mut self) {
-        let (connection, connecting) = (self.connection.take(), self.connecting.take());
+        let connection = self.connection.take();
+        let connecting = self.connecting.take();
         let kept = Kept { since: Instant::now(), connection, connecting };
         self.network.elections.lock().insert((self.target, self.address.clone()), kept);
     }
@@ -194,7 +197,8 @@ impl Link {
         if let Some(new) =
             self.network.moved().get(&self.target).filter(|new| **new != self.address)
         {
-            (self.address, self.connecting) = (new.clone(), None);
+            self.address = new.clone();
+            self.connecting = None;
         }
         let connecting = self.connecting.get_or_insert_with(|| {
             let link = self.network.link(self.target, &self.address);
@@ -243,7 +247,8 @@ impl Link {
     }
 
     pub(super) fn timeout(&self, action: RPCTypes, timeout: Duration) -> RpcError {
-        let (id, target) = (self.network.from.node, self.target);
+        let id = self.network.from.node;
+        let target = self.target;
         Timeout { action, id, target, timeout }.into()
     }
 

@@ -97,7 +97,8 @@ impl Handler {
         if request.group.as_ref() != self.identity.group {
             return Err(refusal(Reason::OtherNode, "this node belongs to another group"));
         }
-        let (own, target) = (self.identity.node, request.target);
+        let own = self.identity.node;
+        let target = request.target;
         if target != own {
             let text = format!("this is node {own}, not node {target}");
             return Err(refusal(Reason::OtherNode, text));
@@ -125,7 +126,8 @@ impl Handler {
                 self.voted(self.raft.pre_vote(vote_request(request)?).await.map_err(closed)?).await
             }
             Call::TransferLeader(transfer) => {
-                let (from, last) = (leader_vote(transfer.from)?, transfer.last.map(LogId::from));
+                let from = leader_vote(transfer.from)?;
+                let last = transfer.last.map(LogId::from);
                 let request = TransferLeaderRequest::new(from, transfer.to, last);
                 match self.raft.handle_transfer_leader(request).await.map_err(closed)? {
                     Ok(()) => Ok(Outcome::Done(Done {})),
@@ -160,7 +162,8 @@ impl Handler {
     }
 
     async fn voted(&self, reply: VoteResponse<TypeConfig>) -> Result<Outcome, Refusal> {
-        let (vote, last) = (Some(reply.vote.into()), reply.last_log_id.map(Into::into));
+        let vote = Some(reply.vote.into());
+        let last = reply.last_log_id.map(Into::into);
         let excerpt = if reply.vote_granted { Some(self.excerpt().await?) } else { None };
         Ok(Outcome::Voted(Voted { vote, granted: reply.vote_granted, last, excerpt }))
     }
@@ -180,7 +183,8 @@ impl Handler {
 
     /// Handles the leader's notice that this node has lost entries. The node does not vote until it has them again.
     async fn readmit(&self, request: proto::Readmission) -> Result<Outcome, Refusal> {
-        let (vote, end) = (leader_vote(request.vote)?, LogId::from(required(request.end, "end")?));
+        let vote = leader_vote(request.vote)?;
+        let end = LogId::from(required(request.end, "end")?);
         if !is_valid_id(&end) {
             return Err(invalid("end"));
         }
@@ -222,7 +226,8 @@ impl Handler {
         start: proto::Snapshot,
         connection: &mut Connection,
     ) -> Result<Outcome, Refusal> {
-        let (vote, size) = (leader_vote(start.vote)?, start.size);
+        let vote = leader_vote(start.vote)?;
+        let size = start.size;
         let _permit = self
             .receiving
             .try_acquire()

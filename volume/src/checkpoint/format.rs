@@ -174,7 +174,8 @@ impl Root {
             .patches
             .iter()
             .flat_map(|(branch, all)| all.iter().map(|it| (*branch, it.place, it.pages)));
-        let (patches, mut out) = (patches.collect::<Vec<_>>(), Vec::new());
+        let patches = patches.collect::<Vec<_>>();
+        let mut out = Vec::new();
         if self.totals.saved() > 0 {
             (COMPRESSED, self.totals.own_saved, self.totals.foreign_saved).put(&mut out);
         }
@@ -201,7 +202,8 @@ impl Root {
             count.put(&mut out);
         }
         self.numbers.put(&mut out);
-        let (t, w) = (&self.totals, &self.written);
+        let t = &self.totals;
+        let w = &self.written;
         [t.own_blocks, t.own_bytes, t.own_pages, t.foreign_blocks, t.foreign_pages].put(&mut out);
         [w.client, w.log, w.copied, w.inodes, self.made_ms].put(&mut out);
         self.branches.iter().for_each(|(branch, place)| (*branch, *place).put(&mut out));
@@ -211,7 +213,8 @@ impl Root {
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let (mut tallies, mut patches) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut tallies = BTreeMap::new();
+        let mut patches = BTreeMap::<_, Vec<_>>::new();
         let from = &mut bytes;
         let (_, own_saved, foreign_saved) = match from.starts_with(&COMPRESSED.to_le_bytes()) {
             true => Field::take(from)?,

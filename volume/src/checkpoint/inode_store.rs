@@ -111,8 +111,10 @@ impl INodeStore {
         avoid: &[PeerId],
     ) -> Result<(Vec<(PeerId, BlockRef)>, Bytes), PoolError> {
         let size = u64::from(self.pool.block_size());
-        let (mut at, end) = (offset, offset + u64::from(length));
-        let (mut from, mut bytes) = (Vec::new(), BytesMut::with_capacity(length as usize));
+        let mut at = offset;
+        let end = offset + u64::from(length);
+        let mut from = Vec::new();
+        let mut bytes = BytesMut::with_capacity(length as usize);
         while at < end {
             let block = self.block_at(inode, at);
             let part = (end.min((block.index.0 + 1) * size) - at) as u32;

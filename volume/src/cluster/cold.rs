@@ -8,7 +8,8 @@ use super::Cluster;
 impl Cluster {
     /// Whether nearly full peers gain space by cooling the volume's data early, and support doing so.
     pub(crate) fn can_cool_early(&self) -> bool {
-        let (has_new_peers, known) = (self.has_new_peers(), self.view.read());
+        let has_new_peers = self.has_new_peers();
+        let known = self.view.read();
         let frees = |it: &Volume| {
             let copies = it.copies(known.ring.as_ref()?);
             Some(it.classes.cooling_frees(copies, it.classes.class.as_ref()))
@@ -24,7 +25,8 @@ impl Cluster {
         let (mark, has_cold_class) = self.view.read().volume(volume, read)??;
         let oldest =
             BlockRef { volume, kind: BlockKind::Data, inode: INodeIndex(0), index: BlockIndex(0) };
-        let (young, cold) = (self.pool.space(volume), self.pool.space_for(oldest));
+        let young = self.pool.space(volume);
+        let cold = self.pool.space_for(oldest);
         let is_stuck = !self.has_new_peers() || (has_cold_class && cold.for_log < cold.wanted / 4);
         (young.free < young.wanted && is_stuck).then_some(mark)
     }

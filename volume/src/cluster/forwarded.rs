@@ -54,7 +54,8 @@ impl Cluster {
     }
 
     async fn moves(&self, volume: VolumeId, forwarding: Forwarding) -> Result<Moves, LoadError> {
-        let (loaded, key) = (&self.forwardings.loaded, (volume, forwarding.id));
+        let loaded = &self.forwardings.loaded;
+        let key = (volume, forwarding.id);
         if let Some(moves) = loaded.lock().get(&key) {
             return Ok(moves.clone());
         }

@@ -60,7 +60,8 @@ impl Cluster {
     }
 
     async fn find_again(&self, current: impl Fn() -> Option<Witness>) -> Result<(), Error> {
-        let (mut misses, mut backoff) = (0, RETRY);
+        let mut misses = 0;
+        let mut backoff = RETRY;
         while let Some(witness) = current()
             && let Finding::Forgotten { silent } = self.look_for(&witness).await
         {
@@ -73,7 +74,8 @@ impl Cluster {
             if misses > MISSES_MAX {
                 return Err(Error::WentBack);
             }
-            let (volume, block) = (self.identity.volume, witness.block);
+            let volume = self.identity.volume;
+            let block = witness.block;
             tracing::warn!(%volume, %block, ?silent, "peers have forgotten a block; waiting for one that has it");
             tokio::time::sleep(backoff.pause()).await;
         }
@@ -92,7 +94,8 @@ impl Cluster {
         // A copy that cannot be read is damaged, or is from the time when the block was open.
         let asked: BTreeSet<_> =
             peers.iter().chain(&unreadable).filter(|it| !silent.contains(it)).collect();
-        let (places, mut is_forgotten) = (self.ring_places(block).await.unwrap_or_default(), false);
+        let places = self.ring_places(block).await.unwrap_or_default();
+        let mut is_forgotten = false;
         for peer in asked {
             match self.pool.fetch(*peer, block).await {
                 Ok(Some((state, copy))) if has_kept_seal(state, &copy) => return Finding::Kept,

@@ -70,7 +70,8 @@ pub(super) fn choose<I: Iterator<Item = (BlockRef, u32)>>(
     if garbage * begin.1 <= stored * begin.0 || garbage < limits.gain_min() {
         return Choice::TooLittleGarbage;
     }
-    let (mut room, mut gain) = (limits.room() / u64::from(PAGE), 0);
+    let mut room = limits.room() / u64::from(PAGE);
+    let mut gain = 0;
     let wanted = ((garbage * end.1 - stored * end.0) / (end.1 - end.0)).max(limits.gain_min());
     for (count, pages) in counts.iter_mut().zip(0..) {
         let enough = if pages < capacity {
@@ -85,7 +86,8 @@ pub(super) fn choose<I: Iterator<Item = (BlockRef, u32)>>(
     if gain < limits.gain_min() {
         return Choice::TooLittleSpace;
     }
-    let (mut sources, most) = (BlockBits::default(), Manifest::groups_max(limits.block_size));
+    let mut sources = BlockBits::default();
+    let most = Manifest::groups_max(limits.block_size);
     for (block, pages) in blocks() {
         let left = &mut counts[u64::from(pages).min(capacity) as usize];
         if *left > 0 && sources.groups().len() < most {

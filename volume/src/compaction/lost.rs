@@ -21,7 +21,8 @@ pub async fn recover_forwardings(
     let Some(last) = volume.compaction.lost_after else { return Ok(true) };
     let cluster = Cluster::new(services, volume, Epoch(0), options, None);
     let peers = cluster.pool.all_peers().await.map_err(|source| Error::Peers { source })?;
-    let (mut stored, mut lengths) = (BlockBits::default(), BTreeMap::new());
+    let mut stored = BlockBits::default();
+    let mut lengths = BTreeMap::new();
     let note = |block, state| {
         stored.insert(block);
         if let (Some(id), BlockState::Sealed(seal)) =
@@ -31,7 +32,8 @@ pub async fn recover_forwardings(
         }
     };
     let have_all_answered = list_blocks(&cluster, &peers, &Scope::all(), note).await.is_empty();
-    let (mut found, mut moved) = (Vec::new(), BlockBits::default());
+    let mut found = Vec::new();
+    let mut moved = BlockBits::default();
     for (id, length) in lengths.into_iter().rev() {
         let Manifest { forwarding, owner, sources } =
             cluster.inodes().manifest(volume.id, id, length).await?;
@@ -88,7 +90,8 @@ async fn has_all(
     checkpoint: INodeRef,
     is_there: impl Fn(BlockRef) -> bool,
 ) -> bool {
-    let (inodes, mut has_all) = (cluster.inodes(), true);
+    let inodes = cluster.inodes();
+    let mut has_all = true;
     let read = inodes.blocks(
         checkpoint,
         cluster.identity.volume,

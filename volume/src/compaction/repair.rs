@@ -173,7 +173,8 @@ impl<'a> Repair<'a> {
             tokio::time::sleep(RETRY_DELAY * MAX_MISSES).await;
         }
         self.remains = Remains::default();
-        let (mut page, mut all_lost) = (0, Vec::new());
+        let mut page = 0;
+        let mut all_lost = Vec::new();
         while let Some(runs) =
             places.next_in(&compactor.sources, &mut page).await.map_err(Error::from)?
         {

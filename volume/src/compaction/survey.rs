@@ -36,7 +36,8 @@ type Surveyed = (INodeRef, Option<SnapshotId>, bool);
 
 /// Only maps of the head's lineage are owners: after a restore, a later map may have pages that an earlier one lacks.
 pub(super) fn owners(volume: &Volume) -> Vec<Owner<'_>> {
-    let (mut owners, mut former) = (Vec::new(), None);
+    let mut owners = Vec::new();
+    let mut former = None;
     for snapshot in &volume.snapshots {
         let moment = SnapshotPosition::of(volume.id, snapshot);
         if moment.continues_in(volume.lineage) {
@@ -81,7 +82,8 @@ impl Surveys {
         let key = |owner: &Owner<'_>| {
             (owner.head.inode_ref(), owner.former.map(|it| it.id), limits.is_nearly_full())
         };
-        let (owners, mut finding) = (compactable(volume), Finding::TooLittleGarbage);
+        let owners = compactable(volume);
+        let mut finding = Finding::TooLittleGarbage;
         self.0 = &self.0 & &owners.iter().map(key).collect();
         for owner in owners {
             if self.0.contains(&key(&owner)) {
@@ -128,7 +130,8 @@ impl Owner<'_> {
         let is_needed = |it: &&Forwarding| {
             !it.is_adopted_by(self.head) && self.owns(target(volume.id, it.id, it.keeper, 0))
         };
-        let (mut manifests, mut page_sizes) = (Vec::new(), Vec::new());
+        let mut manifests = Vec::new();
+        let mut page_sizes = Vec::new();
         for forwarding in volume.compaction.forwardings.iter().filter(is_needed) {
             manifests.push(
                 cluster.inodes().manifest(volume.id, forwarding.id, forwarding.length).await?,

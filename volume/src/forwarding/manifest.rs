@@ -97,7 +97,8 @@ impl INodeStore {
         id: INodeIndex,
         length: u32,
     ) -> Result<Manifest, LoadError> {
-        let (block, mut avoid) = (manifest_block(volume, id), Vec::new());
+        let block = manifest_block(volume, id);
+        let mut avoid = Vec::new();
         loop {
             let read =
                 self.pool.read(block, vec![ByteRange { offset: 0, length }], avoid.clone()).await;

@@ -56,7 +56,8 @@ pub fn replay<'a>(
             Err(OpenError::Recover(error)) if is_hopeless(&error) => Err(torus_base::chain(&error)),
             Err(error) => return Err(error),
         };
-        let (failure, now) = (result.clone().err(), (options.wall_clock)() / 1000);
+        let failure = result.clone().err();
+        let now = (options.wall_clock)() / 1000;
         services.meta.execute(Command::EndReplay { volume: volume.id, epoch, result, now }).await?;
         Ok(failure)
     })
@@ -99,7 +100,8 @@ async fn build(
     let count = blocks_before(&segment, order.second).await?;
     let ahead = READ_AHEAD.div_ceil(cluster.identity.block_size) as usize;
     let mut blocks = stream::iter((0..count).rev()).map(|at| segment.read(at)).buffered(ahead);
-    let (mut newest, mut block) = (Newest::default(), in_time(blocks.try_next()).await?);
+    let mut newest = Newest::default();
+    let mut block = in_time(blocks.try_next()).await?;
     // Only the newest block has writes that are left out.
     let size = block.as_mut().and_then(|(headers, _)| cut_at(headers, order.second));
     while let Some((headers, bytes)) = block {

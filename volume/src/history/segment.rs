@@ -75,7 +75,8 @@ impl<'a> Segment<'a> {
 
     /// How many blocks begin before this second, unless the time goes back among them.
     async fn bisect(&mut self, second: u64) -> Result<usize, Error> {
-        let (mut low, mut high) = (0, self.blocks.len());
+        let mut low = 0;
+        let mut high = self.blocks.len();
         while low < high {
             let middle = low.midpoint(high);
             if self.cached_start(middle).await?.stamp.second < second {
@@ -89,7 +90,8 @@ impl<'a> Segment<'a> {
 
     /// The totals of the log up to this second.
     pub(super) async fn traffic_before(&mut self, second: u64) -> Result<Traffic, Error> {
-        let (count, mut next) = (self.bisect(second).await?, None);
+        let count = self.bisect(second).await?;
+        let mut next = None;
         if let Some(last) = count.checked_sub(1) {
             if self.searched.as_ref().is_none_or(|(at, _)| *at != last) {
                 let (headers, _) = self.read(last).await?;
@@ -127,7 +129,8 @@ impl<'a> Segment<'a> {
 
     /// The first record of a block.
     pub(super) async fn start(&self, at: usize) -> Result<ClockRecord, Error> {
-        let (block, range) = (self.blocks[at].0, ByteRange { offset: 0, length: UNIT });
+        let block = self.blocks[at].0;
+        let range = ByteRange { offset: 0, length: UNIT };
         let first = self.cluster.pool.read(block, vec![range], Vec::new()).await;
         let header = match first.ok().and_then(|(_, bytes)| decode_header(&bytes, block, 0).ok()) {
             Some(header) => Some(header),

@@ -82,7 +82,8 @@ async fn read(
     seconds: &[u64],
 ) -> Result<Vec<Traffic>, Error> {
     let totals = async {
-        let (mut segment, mut totals) = (Segment::open(cluster, base, end).await?, Vec::new());
+        let mut segment = Segment::open(cluster, base, end).await?;
+        let mut totals = Vec::new();
         for second in seconds {
             totals.push(segment.traffic_before(*second).await?);
         }

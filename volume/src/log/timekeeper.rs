@@ -16,7 +16,8 @@ impl Timekeeper {
     /// The clock record for the next writes. If the wall clock goes back, the timestamp stays until it has caught up.
     pub(super) fn record(&mut self, stamp: Option<Stamp>) -> ClockRecord {
         if let Some(Stamp { second, size }) = stamp {
-            (self.clock.second, self.size) = (self.clock.second.max(second), size);
+            self.clock.second = self.clock.second.max(second);
+            self.size = size;
         }
         let Clock { second, written, trimmed, .. } = self.clock;
         ClockRecord { stamp: Stamp { second, size: self.size }, written, trimmed }
@@ -39,7 +40,8 @@ impl Timekeeper {
         for header in headers {
             if let Some(record) = &header.clock {
                 self.record(Some(record.stamp));
-                (self.clock.written, self.clock.trimmed) = (record.written, record.trimmed);
+                self.clock.written = record.written;
+                self.clock.trimmed = record.trimmed;
             }
             self.count(&header.extents);
         }

@@ -56,7 +56,8 @@ impl Map {
             let numbers = branch * BRANCH_LEAVES..(branch + 1) * BRANCH_LEAVES;
             let mut is_needed = self.dirty_branches.contains(&branch)
                 || self.dirty.range(numbers.clone()).next().is_some();
-            let (mut unused, mut memory) = (Vec::new(), 0);
+            let mut unused = Vec::new();
+            let mut memory = 0;
             for (number, slot) in self.leaves.range_mut(numbers) {
                 match slot {
                     Slot::Loaded { leaf, is_touched } => {

@@ -109,7 +109,8 @@ impl Patch {
 
     /// `None` if the bytes are not a valid patch.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let (mut patch, mut free_from) = (Self::default(), 0);
+        let mut patch = Self::default();
+        let mut free_from = 0;
         patch.entries.reserve_exact(bytes.len() / CHANGE_LEN);
         while bytes.len() >= CHANGE_LEN {
             let [start, count, block] = [(); 3].map(|()| bytes.get_u32_le());

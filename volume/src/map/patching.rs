@@ -173,7 +173,8 @@ impl Stack {
     /// Adds a layer that is not stored yet. Returns its memory.
     fn push(&mut self, mut patch: Patch) -> usize {
         patch.shrink();
-        let (changes, pages) = (patch.len(), patch.pages());
+        let changes = patch.len();
+        let pages = patch.pages();
         let layer = Layer {
             place: None,
             changes: changes as u64,
@@ -301,7 +302,8 @@ impl Map {
         pages: std::ops::Range<u64>,
         found: &mut dyn FnMut(Run),
     ) {
-        let (mut at, count) = (pages.start, (pages.end - pages.start) as u32);
+        let mut at = pages.start;
+        let count = (pages.end - pages.start) as u32;
         if count == 0 {
             return;
         }

@@ -80,7 +80,9 @@ impl Overlay {
     fn take_untried(&mut self, is_final: bool) -> Option<(u64, Vec<Bytes>)> {
         let mut first = self.tried_pages.max(self.taken_pages);
         let start = self.queue.partition_point(|it| it.serial_end() <= first);
-        let (mut parts, mut pages, mut is_complete) = (Vec::new(), 0, is_final);
+        let mut parts = Vec::new();
+        let mut pages = 0;
+        let mut is_complete = is_final;
         for pending in self.queue.range(start..) {
             match pending.data.as_ref().filter(|_| !pending.is_tried) {
                 Some(data) if pages == 0 || (pages < FRAME_PAGES && pending.stamp.is_none()) => {

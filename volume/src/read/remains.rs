@@ -42,7 +42,8 @@ impl Remains {
         run: StoredRun,
         is_encrypted: bool,
     ) -> Result<Option<Vec<StoredPage>>, Error> {
-        let (block, [header, pages]) = (run.block, run.ranges(is_encrypted));
+        let block = run.block;
+        let [header, pages] = run.ranges(is_encrypted);
         let mut avoid = Vec::new();
         while self.may_have(block) {
             match cluster.pool.read(block, vec![header, pages], avoid.clone()).await {

@@ -36,7 +36,8 @@ impl Frame {
                 &joined[..]
             }
         };
-        let (pages, most) = (content.len() / PAGE as usize, content.len() / 8 * 7);
+        let pages = content.len() / PAGE as usize;
+        let most = content.len() / 8 * 7;
         let mut bytes = Vec::with_capacity(most);
         // It fails if the frame does not fit.
         ENCODER.with_borrow_mut(|it| it.compress(&mut bytes, content, LEVEL)).ok()?;

@@ -174,7 +174,8 @@ impl Recovery<'_> {
         let mut sealing = FuturesUnordered::new();
         let mut time = self.head.clock.map(|clock| Timekeeper { clock, size: self.volume.size });
         let mut chain = Chain::at(position.block);
-        let (mut last, mut replayed) = (None::<Found>, false);
+        let mut last = None::<Found>;
+        let mut replayed = false;
         while let Some((located, copies)) = blocks.next().await {
             let is_complete = located.log_block.failed_over;
             let found = self.find(&located, copies, chain).await?;
@@ -298,7 +299,8 @@ impl Recovery<'_> {
 
     /// Fetches one copy of a block, or all if that one is not sealed. The peers take turns.
     async fn first_copies(&self, located: &Located) -> (Copies, Asked) {
-        let (block, fenced) = (located.block, self.fenced_of(located));
+        let block = located.block;
+        let fenced = self.fenced_of(located);
         let copy =
             self.pace.ask_one(fenced, block.index.0 as usize, |peer| self.fetch(peer, block));
         match copy.await {
@@ -337,7 +339,8 @@ impl Recovery<'_> {
         (mut copies, mut asked): (Copies, Asked),
         chain: Chain,
     ) -> Result<Option<Found>, OpenError> {
-        let (block, log_block) = (located.block, &located.log_block);
+        let block = located.block;
+        let log_block = &located.log_block;
         let limit = log_block.final_length.unwrap_or(u32::MAX);
         let epoch = self.volume.windows[log_block.window].epoch;
         let mut rounds = 0;
@@ -350,7 +353,8 @@ impl Recovery<'_> {
             };
             let is_whole = best.as_ref().is_some_and(|(_, records)| is_whole(records));
             if asked == Asked::One && !is_whole {
-                (copies, asked) = (self.copies(located).await, Asked::All);
+                copies = self.copies(located).await;
+                asked = Asked::All;
                 continue;
             }
             let late = match &best {

@@ -83,7 +83,8 @@ pub async fn awaited_for_end(
             _ => Chain::at(block.index),
         };
         let fetched = join_all(up.iter().map(|peer| fetch(pool, peer.id, block))).await;
-        let (mut copies, is_any_down) = (Vec::new(), !awaited.is_empty());
+        let mut copies = Vec::new();
+        let is_any_down = !awaited.is_empty();
         let is_any_read = fetched.iter().any(Result::is_ok);
         for (peer, copy) in up.into_iter().zip(fetched) {
             match copy {

@@ -34,7 +34,9 @@ impl Pace {
         mut peers: Vec<PeerId>,
         ask: impl Fn(PeerId) -> F,
     ) -> BTreeMap<PeerId, T> {
-        let (began, most, mut answers) = (Instant::now(), peers.len() / 2 + 1, BTreeMap::new());
+        let began = Instant::now();
+        let most = peers.len() / 2 + 1;
+        let mut answers = BTreeMap::new();
         let mut asked: FuturesUnordered<_> =
             peers.iter().map(|&peer| self.timed(peer, ask(peer))).collect();
         loop {
@@ -64,7 +66,8 @@ impl Pace {
         let turn = turn.checked_rem(peers.len())?;
         peers.rotate_left(turn);
         peers.sort_by_key(|peer| self.time_of(*peer).max(QUICK));
-        let (began, first) = (Instant::now(), peers[0]);
+        let began = Instant::now();
+        let first = peers[0];
         let hedge = async {
             let second = *peers.get(1)?;
             sleep(SILENCE.max(SILENT_FACTOR * self.time_of(second))).await;
@@ -81,7 +84,8 @@ impl Pace {
     }
 
     async fn timed<T>(&self, peer: PeerId, answer: impl Future<Output = T>) -> (PeerId, T) {
-        let (began, answer) = (Instant::now(), answer.await);
+        let began = Instant::now();
+        let answer = answer.await;
         self.times.lock().insert(peer, began.elapsed());
         (peer, answer)
     }

@@ -31,10 +31,12 @@ impl Preload {
             }
             error => error.into(),
         })?;
-        let (volume, mut task) = (followed.newest.borrow().1.clone(), JoinSet::new());
+        let volume = followed.newest.borrow().1.clone();
+        let mut task = JoinSet::new();
         let can_lock = volume.lock.is_none() || (writer.is_some() && volume.writer == writer);
         if let Some(head) = volume.head.clone().filter(|_| can_lock) {
-            let (inodes, volume) = (INodeStore { pool: services.pool.clone() }, volume.clone());
+            let inodes = INodeStore { pool: services.pool.clone() };
+            let volume = volume.clone();
             task.spawn(async move { load_map(&inodes, &volume, &head).await });
         }
         Ok(Self { volume, _followed: followed, task })

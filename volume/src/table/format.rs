@@ -97,7 +97,8 @@ fn decode(bytes: &[u8], tally: Option<&[u8]>) -> Option<(Vec<Option<Listed>>, Ve
     let (tally, saved) =
         tally.map_or(Some((&[][..], saved)), |it| it.split_at_checked(2 * count))?;
     let blocks = BlockSet::decode(blocks)?;
-    let (mut blocks, mut stored) = (blocks.iter(), Vec::with_capacity(count));
+    let mut blocks = blocks.iter();
+    let mut stored = Vec::with_capacity(count);
     for live in counts.as_chunks().0.iter().map(|live| u32::from_le_bytes(*live)) {
         stored.push(match live {
             u32::MAX => None,

@@ -174,7 +174,8 @@ impl Builder {
 
     /// Makes the map independent of the forwardings from the time when the volume had a writer.
     async fn adopt(&mut self) -> Result<(), Error> {
-        let (cluster, volume) = (self.packer.cluster.clone(), self.packer.cluster.identity.volume);
+        let cluster = self.packer.cluster.clone();
+        let volume = self.packer.cluster.identity.volume;
         for forwarding in cluster.needed_forwardings(volume) {
             let mut adoption = Adoption::new(
                 cluster.open_moves(volume, forwarding).await?,
@@ -202,8 +203,8 @@ impl Builder {
             self.packer.store_map(INodeRef { volume, inode }, (self.options.wall_clock)()).await?;
         let Packer { cluster, map, next, .. } = &self.packer;
         let position = LogPosition { inode: generation, block: *next, offset: 0 };
-        let (used_bytes, adopted) =
-            (map.table.totals().own_pages * u64::from(PAGE), cluster.forwardings.adopted());
+        let used_bytes = map.table.totals().own_pages * u64::from(PAGE);
+        let adopted = cluster.forwardings.adopted();
         cluster
             .commit_head(Head {
                 volume,

@@ -38,7 +38,9 @@ impl BlockLayout {
     pub(super) fn fill(mut pages: &[u64], block_size: u32, is_encrypted: bool) -> Self {
         let mut layout = Self::default();
         loop {
-            let (header, mut extents, mut fitting) = (layout.length(), 0, None);
+            let header = layout.length();
+            let mut extents = 0;
+            let mut fitting = None;
             for count in 1..=pages.len().min(MAX_PAGES) {
                 extents += usize::from(count == 1 || pages[count - 2] + 1 != pages[count - 1]);
                 let length = header_length(

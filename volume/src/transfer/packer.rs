@@ -36,7 +36,8 @@ pub(crate) struct Packer {
 
 impl Packer {
     pub(crate) fn new(cluster: Cluster, volume: &Volume, map: Map, next: BlockIndex) -> Self {
-        let (is_encrypted, compresses) = (volume.key.is_some(), volume.compresses());
+        let is_encrypted = volume.key.is_some();
+        let compresses = volume.compresses();
         Self { cluster, map, next, is_encrypted, pending: Vec::new(), compresses, partial: None }
     }
 
@@ -62,7 +63,8 @@ impl Packer {
     }
 
     fn next_block(&mut self) -> BlockRef {
-        let (Identity { volume, inode, .. }, index) = (self.cluster.identity, self.next);
+        let Identity { volume, inode, .. } = self.cluster.identity;
+        let index = self.next;
         self.next.0 += 1;
         BlockRef { volume, kind: BlockKind::Data, inode, index }
     }
@@ -96,7 +98,8 @@ impl Packer {
 
     async fn store_plain(&mut self, all: bool) -> Result<(), Error> {
         let numbers: Vec<_> = self.pending.iter().map(|page| page.number).collect();
-        let (mut blocks, mut start) = (Vec::new(), 0);
+        let mut blocks = Vec::new();
+        let mut start = 0;
         while start < numbers.len() {
             let layout = self.layout(&numbers[start..]);
             let end = start + layout.pages().count();
@@ -106,7 +109,8 @@ impl Packer {
             blocks.push((self.add(&layout), layout, start..end));
             start = end;
         }
-        let (cluster, pending) = (&self.cluster, &self.pending);
+        let cluster = &self.cluster;
+        let pending = &self.pending;
         let stores = blocks.into_iter().map(|(block, layout, range)| async move {
             store(cluster, block, layout.encode(block, &pending[range])?).await
         });

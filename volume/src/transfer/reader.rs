@@ -57,7 +57,8 @@ impl StoredReader {
             let data = |run: StoredRun| (run.page..run.page + u64::from(run.count), Change::Data);
             return Ok(self.runs(pages).await?.map(data).collect());
         };
-        let ((offset, length), mut end) = (bytes_of(&pages), pages.start);
+        let (offset, length) = bytes_of(&pages);
+        let mut end = pages.start;
         let range = |(bytes, change): (u64, Option<Change>)| {
             let start = end;
             end += bytes / u64::from(PAGE);

@@ -55,8 +55,11 @@ pub(super) fn peer(number: u128) -> PeerId {
 impl MemoryPool {
     pub(super) fn new(peers: u128, replication: usize, block_size: u32) -> Self {
         let peers = (1..=peers).map(|number| (peer(number), Peer::default())).collect();
-        let (peers, is_full, read) = (Arc::new(Mutex::new(peers)), Arc::default(), Arc::default());
-        let (capacity, put_delay_ms) = (Arc::new(AtomicU64::new(1 << 32)), Arc::default());
+        let peers = Arc::new(Mutex::new(peers));
+        let is_full = Arc::default();
+        let read = Arc::default();
+        let capacity = Arc::new(AtomicU64::new(1 << 32));
+        let put_delay_ms = Arc::default();
         Self {
             view: None,
             peers,
@@ -347,7 +350,8 @@ impl BlockPool for MemoryPool {
         avoid: Vec<PeerId>,
     ) -> BoxFuture<'static, Result<(PeerId, Bytes), PoolError>> {
         let peers = self.lock();
-        let (mut silent, mut damaged) = (Vec::new(), Vec::new());
+        let mut silent = Vec::new();
+        let mut damaged = Vec::new();
         for (id, peer) in peers.iter() {
             if peer.down {
                 silent.push(*id);

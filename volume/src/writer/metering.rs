@@ -27,7 +27,8 @@ impl Metering {
     }
 
     pub(super) fn count_space(&mut self, map: &Map) {
-        let (mut reading, totals) = (self.meter.lock(), map.table.totals());
+        let mut reading = self.meter.lock();
+        let totals = map.table.totals();
         reading.counters.stored_bytes += stored(map).saturating_sub(self.counted);
         reading.garbage = totals.own_bytes.saturating_sub(totals.live_bytes());
         self.counted = stored(map);

@@ -57,7 +57,8 @@ impl Paging {
 
     pub(super) fn tick(&mut self) {
         self.lost.clear();
-        (self.unload_above, self.evict_patches_above) = (0, 0);
+        self.unload_above = 0;
+        self.evict_patches_above = 0;
     }
 
     /// The leaves that the checkpoint stored can be evicted now.

@@ -209,17 +209,17 @@ impl Reclaimer {
         let deleted: BTreeSet<_> = self.snapshots.keys().copied().filter(is_deleted).collect();
         self.snapshots.retain(|id, _| !deleted.contains(id));
         self.snapshots.extend(snapshots_of(volume));
-        let (old, new) = (
-            std::mem::replace(&mut self.compaction, volume.compaction.clone()),
-            &volume.compaction,
-        );
-        (self.lineage, self.open_from) = (volume.lineage, open_from(volume));
+        let old = std::mem::replace(&mut self.compaction, volume.compaction.clone());
+        let new = &volume.compaction;
+        self.lineage = volume.lineage;
+        self.open_from = open_from(volume);
         let has_compacted = new.forwardings.iter().any(|it| !old.forwardings.contains(it))
             || old.running.is_some_and(|id| new.running != Some(id))
             || old.lost_after != new.lost_after;
         let is_unknown = self.lineage == 0 || self.map.take_if(|id| deleted.contains(id)).is_some();
         if has_compacted || (is_unknown && !deleted.is_empty()) {
-            (self.reasons.is_urgent, self.ticks_to_sweep) = (true, 0);
+            self.reasons.is_urgent = true;
+            self.ticks_to_sweep = 0;
         } else if !deleted.is_empty() || new.forwardings.len() < old.forwardings.len() {
             self.reasons.deleted.get_or_insert_default().extend(deleted);
         }
@@ -248,8 +248,8 @@ impl Reclaimer {
     pub(super) fn mark_pending(&mut self, dead: &Dead, block_size: u32) {
         let inodes = dead.inodes.iter();
         let inodes = inodes.flat_map(|(name, length)| blocks_of_inode(*name, *length, block_size));
-        let (pinned, with_data) =
-            (self.pinned(), self.snapshots.iter().rfind(|(id, _)| Some(**id) != self.map));
+        let pinned = self.pinned();
+        let with_data = self.snapshots.iter().rfind(|(id, _)| Some(**id) != self.map);
         let is_forwarded = |block| {
             self.compaction.forwardings.iter().any(|it| Some(it.id) == unmarked(block))
                 && !is_planted(InjectedBug::ForwardingTarget)
@@ -336,7 +336,8 @@ impl Reclaimer {
         }
         let is_partial = is_final && self.ticks_to_sweep > 0;
         if !is_partial && self.reasons.deleted.take().is_some() {
-            (self.reasons.is_urgent, self.ticks_to_sweep) = (true, 0);
+            self.reasons.is_urgent = true;
+            self.ticks_to_sweep = 0;
         }
         let awaited = match self.reasons.is_urgent || is_partial {
             true => BTreeSet::new(),
@@ -359,9 +360,11 @@ impl Reclaimer {
             self.sweeping = Some(Reasons { is_urgent: true, ..Reasons::default() });
         } else {
             self.sweeping = Some(self.reasons.clone());
-            (self.ticks_to_sweep, self.must_repeat) = (RETRY_TICKS, !is_final);
+            self.ticks_to_sweep = RETRY_TICKS;
+            self.must_repeat = !is_final;
             if is_final {
-                (self.reasons, self.ticks_to_sweep) = (Reasons::default(), SWEEP_TICKS);
+                self.reasons = Reasons::default();
+                self.ticks_to_sweep = SWEEP_TICKS;
             }
         }
         let exist: BTreeSet<_> =

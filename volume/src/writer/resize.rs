@@ -68,7 +68,8 @@ impl Resizing {
             return;
         }
         // The size is committed when the zeroes are durable.
-        let (mut page, end) = (size.div_ceil(PAGE.into()), former.div_ceil(PAGE.into()));
+        let mut page = size.div_ceil(PAGE.into());
+        let end = former.div_ceil(PAGE.into());
         buffer.stamp(cx, former);
         while page < end {
             let count = (end - page).min(1 << 31) as u32;
@@ -123,7 +124,8 @@ fn commit_size(
     let request = requester.in_metadata();
     let command =
         Command::ResizeVolume { volume: cx.volume(), epoch: Some(cx.epoch()), size, request };
-    let (cluster, status) = (cx.cluster.clone(), cx.status.clone());
+    let cluster = cx.cluster.clone();
+    let status = cx.status.clone();
     let committed = async move {
         if let Some(discarded) = discarded {
             discarded.await.unwrap_or_else(|_| Err(status.unanswered()))?;

@@ -75,9 +75,12 @@ impl FreeSpace {
     fn report(&mut self, space: Space, now: Instant) -> bool {
         let has_changed = (space.free == 0) != (self.newest.free == 0);
         if self.newest.free > 0 || space.free > 0 || space.for_log > self.best {
-            (self.best, self.gained_at, self.full_since) = (space.for_log, Some(now), None);
+            self.best = space.for_log;
+            self.gained_at = Some(now);
+            self.full_since = None;
         }
-        (self.newest, self.reported_at) = (space, Some(now));
+        self.newest = space;
+        self.reported_at = Some(now);
         has_changed
     }
 

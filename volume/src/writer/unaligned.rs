@@ -10,7 +10,8 @@ use crate::record::PAGE;
 
 /// The pages that a write of `length` bytes covers partially: at most two.
 pub(super) fn partial_pages(offset: u64, length: usize) -> Vec<u64> {
-    let (page, end) = (u64::from(PAGE), offset + length as u64);
+    let page = u64::from(PAGE);
+    let end = offset + length as u64;
     let mut partial = Vec::new();
     if length > 0 && !offset.is_multiple_of(page) {
         partial.push(offset / page);
@@ -25,7 +26,8 @@ pub(super) fn partial_pages(offset: u64, length: usize) -> Vec<u64> {
 /// partial ones.
 fn merge(offset: u64, data: &[u8], partial: &[(u64, Vec<u8>)]) -> (u64, Bytes) {
     let page = u64::from(PAGE);
-    let (first, end) = (offset / page, (offset + data.len() as u64).div_ceil(page));
+    let first = offset / page;
+    let end = (offset + data.len() as u64).div_ceil(page);
     let mut whole = BytesMut::zeroed(((end - first) * page) as usize);
     for (number, content) in partial {
         let start = ((number - first) * page) as usize;

@@ -42,7 +42,8 @@ pub fn admit(state: &State, caller: &Caller, command: &mut Command) -> Option<Au
     if let Command::CreateVolume { name, size, key, .. } = command
         && let Some((id, User { quota: Some(_), .. })) = caller.user.as_deref()
     {
-        let (name, key) = (name.clone(), key.take());
+        let name = name.clone();
+        let key = key.take();
         *command = Command::CreateOwnVolume { credentials: *id, name, size: *size, key };
     }
     match (&mut *command, user) {

@@ -200,7 +200,8 @@ impl Activity {
 
     /// The last 60 minutes of a volume, oldest first. The last one is not over.
     pub fn last_hour(&self, volume: VolumeId) -> impl Iterator<Item = Minute> {
-        let (known, now) = (self.volumes.get(&volume), self.clock_ms / MINUTE_MS);
+        let known = self.volumes.get(&volume);
+        let now = self.clock_ms / MINUTE_MS;
         let minute = move |ago| known?.minutes.get(&now.checked_sub(ago)?).copied();
         (0..HISTORY).rev().map(move |ago| minute(ago).unwrap_or_default())
     }

@@ -199,13 +199,15 @@ impl Ring {
             return self.check_host(host, layout);
         }
         let Some(class) = layout.class.clone() else { return Ok(()) };
-        let (domains, copies) = (Domains::of(self), layout.copies);
+        let domains = Domains::of(self);
+        let copies = layout.copies;
         let [own, all] = [self.present_in(layout), self.present()]
             .map(|it| domains.spread(&it, copies as usize));
         if own.copies > 0 && (own.copies, own.hosts) == (all.copies, all.hosts) {
             return Ok(());
         }
-        let (peers, hosts) = (self.present_in(layout).len() as u64, own.hosts as u64);
+        let peers = self.present_in(layout).len() as u64;
+        let hosts = own.hosts as u64;
         Err(Refusal::ClassTooSmall { class, peers, hosts, copies })
     }
 }

@@ -129,7 +129,8 @@ impl Candidates {
         for member in self.members.iter().flatten() {
             hosts.entry((member.zone, member.host)).or_default().extend(rooms.get(&member.peer));
         }
-        let (most, width) = (self.load().1 as u128, self.code.width() as u128);
+        let most = self.load().1 as u128;
+        let width = self.code.width() as u128;
         let most_in_zone = if self.has_spare_zone { self.code.parity() as u128 } else { width };
         // Whether there is room for `bytes` of each piece.
         let fit = |bytes: u128| {
@@ -169,7 +170,9 @@ impl Candidates {
 
     /// How much a member shares with those that are taken; less is better. `None` if it must not get a piece.
     fn crowding(&self, taken: &[Option<Candidate>], member: &Candidate) -> Option<[usize; 4]> {
-        let (mut host, mut zone, mut rack) = (0, 0, 0);
+        let mut host = 0;
+        let mut zone = 0;
+        let mut rack = 0;
         for other in taken.iter().flatten() {
             if other.peer == member.peer {
                 return None;

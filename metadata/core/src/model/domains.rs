@@ -90,7 +90,8 @@ impl Domains {
 
     /// Whether a volume of `copies` copies can be written with only these peers.
     pub fn suffice(&self, peers: &[PeerId], copies: usize) -> bool {
-        let (found, needed) = (self.spread(peers, copies), self.needed(copies));
+        let found = self.spread(peers, copies);
+        let needed = self.needed(copies);
         found.hosts >= needed.hosts && found.copies >= needed.copies
     }
 

@@ -165,7 +165,8 @@ fn heal_layouts(
     for member in &mut returned.members {
         member.is_away &= !matches!(presence(member.peer), Presence::Present(_));
     }
-    let (mut next, mut result) = (returned.clone(), Ok(None));
+    let mut next = returned.clone();
+    let mut result = Ok(None);
     let is_due = |member: &&mut RingMember| {
         !member.is_away && healing(member.peer).is_overdue(presence(member.peer))
     };
@@ -216,7 +217,8 @@ pub fn obstacle(
         return Some(obstacle);
     }
     let used = ring.present();
-    let (members, absent) = (used.len(), used.into_iter().filter(|it| is_absent(*it)).count());
+    let members = used.len();
+    let absent = used.into_iter().filter(|it| is_absent(*it)).count();
     (2 * absent >= members).then_some(Obstacle::ManyAbsent { absent, members })
 }
 
@@ -237,7 +239,8 @@ pub fn deciding_layouts(
 impl Ring {
     /// The members that are away and cannot be replaced for this layout.
     pub fn irreplaceable(&self, layout: &Layout) -> Vec<PeerId> {
-        let (whole, mut replaced) = (self.with_all_present(), Vec::new());
+        let whole = self.with_all_present();
+        let mut replaced = Vec::new();
         let away = self.members.iter().filter(|it| it.is_away && it.suits(layout));
         let is_needed = |peer: &PeerId| {
             let is_gone = |it| it == *peer || replaced.contains(&it);

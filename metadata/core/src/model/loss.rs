@@ -103,7 +103,8 @@ impl LostPart {
         backups: BTreeSet<(VolumeId, SnapshotId)>,
         limit: usize,
     ) {
-        let (bytes, is_full) = (span.end - span.start, self.ranges.len() >= limit);
+        let bytes = span.end - span.start;
+        let is_full = self.ranges.len() >= limit;
         match self.ranges.last_mut() {
             Some(last) if is_full || (last.span.end == span.start && last.backups == backups) => {
                 last.span.end = span.end;

@@ -254,7 +254,8 @@ impl VolumeList {
     /// Adds a volume, or replaces it.
     pub(crate) fn insert(&mut self, volume: Volume) {
         let rebuilt_every = (self.volumes.len() as u64 / 16).next_power_of_two().max(1024);
-        let (id, key) = (volume.id, Self::trash_key(&volume));
+        let id = volume.id;
+        let key = Self::trash_key(&volume);
         match self.volumes.insert(id, volume) {
             Some(old) => _ = Self::trash_key(&old).map(|key| self.trash.remove(&key)),
             // Inserting ascending keys leaves B-tree nodes half empty, and volumes are large. Rebuilding fills the

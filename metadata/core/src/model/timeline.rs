@@ -171,8 +171,10 @@ impl Volume {
     /// About how many bytes of one copy its history keeps beside the present data, as of the newest checkpoint.
     pub fn history_bytes(&self, block_size: u32) -> u64 {
         let kept = |span: Span<'_>| {
-            let (base, end) = (&span.base.head, span.end?);
-            let (from, to) = (base.clock?, end.clock?);
+            let base = &span.base.head;
+            let end = span.end?;
+            let from = base.clock?;
+            let to = end.clock?;
             let log = to.blocks.saturating_sub(from.blocks).saturating_mul(block_size.into());
             // New data replaces nothing, and trimmed data needs no log.
             let written = to.written.saturating_sub(from.written);

@@ -360,7 +360,8 @@ pub struct ProtectedKey {
 impl ProtectedKey {
     /// Erases the salt and the encrypted key, so that passphrases cannot be tried against them.
     pub fn conceal(&mut self) {
-        (self.salt, self.encrypted) = ([0; 16], [0; 48]);
+        self.salt = [0; 16];
+        self.encrypted = [0; 48];
     }
 }
 

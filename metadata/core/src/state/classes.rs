@@ -27,7 +27,8 @@ impl State {
             self.check_move(volume, &ring)?;
         }
         if volume.has_own_layout() || volume.history.is_some() {
-            (volume.format, volume.lineage) = (VolumeFormat::New, volume.lineage.max(1));
+            volume.format = VolumeFormat::New;
+            volume.lineage = volume.lineage.max(1);
         }
         Ok(())
     }
@@ -44,7 +45,8 @@ impl State {
     /// Stores a volume whose classes, copies or home have changed. The ring gets a new version, so that the writer moves its
     /// log, and no peer drops a copy on the word of one that knows other settings.
     pub(super) fn relocate(&mut self, mut volume: Volume) -> Result<Vec<Event>, Refusal> {
-        let (id, ring) = (volume.id, self.ring_with_classes()?);
+        let id = volume.id;
+        let ring = self.ring_with_classes()?;
         let before = self.volume(id)?;
         let copies = volume.copies(&ring);
         if copies > before.copies(&ring) && copies as usize > ring.members.len() {
@@ -162,7 +164,8 @@ impl Volume {
 
     /// Lets time pass. Returns whether the mark has moved.
     fn cool(&mut self, elapsed_ms: u64, may_move: bool) -> bool {
-        let (period_ms, present) = (self.classes.period_ms(), self.present_mark());
+        let period_ms = self.classes.period_ms();
+        let present = self.present_mark();
         let Cooling { cold, next, staying } = &mut self.cooling;
         next.iter_mut().for_each(|(_, age_ms)| *age_ms = age_ms.saturating_add(elapsed_ms));
         if next

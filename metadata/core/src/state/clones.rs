@@ -82,7 +82,8 @@ impl State {
         match self.volumes.values().filter(is_clone).count() as u64 {
             0 => Ok(()),
             clones => {
-                let (volume, snapshot) = (volume.name.clone(), snapshot.name.clone());
+                let volume = volume.name.clone();
+                let snapshot = snapshot.name.clone();
                 Err(Refusal::HasClones { volume, snapshot, clones })
             }
         }

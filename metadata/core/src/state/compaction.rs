@@ -51,7 +51,8 @@ impl State {
         let mut events = if found.is_empty() { Vec::new() } else { self.force_upgrade(id) };
         let volume = self.volume_mut(id)?;
         if is_complete {
-            (volume.compaction.lost_after, volume.compaction.forwardings) = (None, Vec::new());
+            volume.compaction.lost_after = None;
+            volume.compaction.forwardings = Vec::new();
         }
         volume.add_forwardings(found);
         events.push(Event::VolumeChanged(volume.clone()));
@@ -81,7 +82,8 @@ impl State {
         all: u64,
         own: Vec<(SnapshotId, u64)>,
     ) -> Result<Change, Refusal> {
-        let (volume, own) = (self.volume_mut(id)?, BTreeMap::from_iter(own));
+        let volume = self.volume_mut(id)?;
+        let own = BTreeMap::from_iter(own);
         volume.snapshot_bytes = Some(all);
         volume.snapshots.iter_mut().for_each(|it| it.own_bytes = own.get(&it.id).copied());
         Change::done(vec![Event::VolumeChanged(volume.clone())])

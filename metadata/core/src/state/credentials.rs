@@ -38,7 +38,8 @@ impl State {
             |known: &&mut IssuedCredentials| !known.is_revoked && known.expires_ms > now_ms;
         let known = known.filter(is_valid).ok_or(Refusal::NoSuchCredentials)?;
         let valid_ms = known.expires_ms - known.created_ms;
-        (known.created_ms, known.expires_ms) = (now_ms, now_ms.saturating_add(valid_ms));
+        known.created_ms = now_ms;
+        known.expires_ms = now_ms.saturating_add(valid_ms);
         known.authority = Some(authority);
         Change::done(Vec::new())
     }

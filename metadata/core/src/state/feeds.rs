@@ -79,8 +79,10 @@ impl State {
         &mut self,
         edits: Vec<(VolumeId, VolumeEdit)>,
     ) -> Result<Vec<Event>, Refusal> {
-        let (mut edited, mut last_id) = (BTreeMap::new(), self.last_volume_id);
-        let (mut names, mut rings) = (BTreeMap::new(), BTreeSet::new());
+        let mut edited = BTreeMap::new();
+        let mut last_id = self.last_volume_id;
+        let mut names = BTreeMap::new();
+        let mut rings = BTreeSet::new();
         for (id, edit) in edits {
             let volume = if let VolumeEdit::Create(new) = edit {
                 let Volume {
@@ -161,7 +163,9 @@ fn change(volume: &mut Volume, edit: VolumeEdit, floor: Option<Floor>) -> Result
         VolumeEdit::Complete { name, size, created_ms, key } if has_no_users => {
             volume.end_loading();
             add_snapshot(volume, name, size, created_ms, None)?;
-            (volume.size, volume.has_copied_pages, volume.key) = (size, key.is_some(), key);
+            volume.size = size;
+            volume.has_copied_pages = key.is_some();
+            volume.key = key;
             if volume.feed == Some(Feed::Preparing) {
                 volume.feed =
                     Some(Feed::Filling { snapshot: volume.last_snapshot_id, wanted: Vec::new() });
@@ -225,7 +229,8 @@ fn demote(volume: &mut Volume, unchanged: Option<SnapshotId>) -> Result<(), Refu
     }
     // Its windows stay, so what it has flushed can still be recovered.
     volume.epoch.0 += 1;
-    (volume.lock, volume.feed) = (None, Some(Feed::Standby));
+    volume.lock = None;
+    volume.feed = Some(Feed::Standby);
     requests::fail_all(volume);
     Ok(())
 }

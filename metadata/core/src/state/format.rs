@@ -64,12 +64,14 @@ impl State {
         id: VolumeId,
         format: VolumeFormat,
     ) -> Result<Vec<Event>, Refusal> {
-        let (volume, mut events) = (self.volume_mut(id)?, Vec::new());
+        let volume = self.volume_mut(id)?;
+        let mut events = Vec::new();
         if volume.format == VolumeFormat::Old
             && format != VolumeFormat::Old
             && !volume.has_old_reader()
         {
-            (volume.format, volume.lineage) = (VolumeFormat::Upgradable, volume.lineage.max(1));
+            volume.format = VolumeFormat::Upgradable;
+            volume.lineage = volume.lineage.max(1);
             events.push(Event::VolumeChanged(volume.clone()));
         }
         if format == VolumeFormat::New {
@@ -111,7 +113,8 @@ impl State {
         let ids: Vec<_> = self.not_upgraded(id).iter().map(|it| it.id).collect();
         let upgrade = |id| {
             let volume = self.volumes.get_mut(&id).or(self.trash.get_mut(&id))?;
-            (volume.format, volume.lineage) = (VolumeFormat::New, volume.lineage.max(1));
+            volume.format = VolumeFormat::New;
+            volume.lineage = volume.lineage.max(1);
             Some(Event::VolumeChanged(volume.clone()))
         };
         ids.into_iter().filter_map(upgrade).collect()
@@ -125,7 +128,8 @@ impl State {
                 .chain(self.trash.values())
                 .filter(|it| it.format != VolumeFormat::New)
         };
-        let (mut family, mut next) = (Vec::from_iter(all().find(|it| it.id == id)), 0);
+        let mut family = Vec::from_iter(all().find(|it| it.id == id));
+        let mut next = 0;
         while let Some(parent) = family.get(next).map(|it| it.id) {
             family.extend(all().filter(|it| it.parent.is_some_and(|it| it.volume == parent)));
             next += 1;

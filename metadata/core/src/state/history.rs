@@ -174,7 +174,8 @@ impl Volume {
 
     /// The newest point counts as taken now. It has shown the present content until now.
     pub(super) fn renew_last_point(&mut self, until: Option<u64>) {
-        let (last, history) = (self.last_point().map(|it| it.id), self.history.as_ref());
+        let last = self.last_point().map(|it| it.id);
+        let history = self.history.as_ref();
         let age_ms = history.map_or(0, |it| it.age_ms);
         if let Some(last) = self.snapshots.iter_mut().find(|it| Some(it.id) == last) {
             let until = until.or(last.point().and_then(|it| it.until));
@@ -201,7 +202,8 @@ impl Volume {
     /// If there are too many: the point whose neighbours are closest, in log and in time. Those stay at which the log
     /// begins, or the volume was rewound.
     fn least_useful_point(&self) -> Option<SnapshotId> {
-        let (history, points) = (self.history.as_ref()?, Vec::from_iter(self.points()));
+        let history = self.history.as_ref()?;
+        let points = Vec::from_iter(self.points());
         let distance = |from: &Snapshot, to: &Snapshot| {
             let ages = to.point()?.age_ms.saturating_sub(from.point()?.age_ms);
             Some((u128::from(to.clock().blocks.saturating_sub(from.clock().blocks)), ages.into()))
@@ -236,7 +238,8 @@ impl Volume {
     /// A closed volume has no writer that could take the point with which its last writes expire.
     fn lacks_point(&self) -> bool {
         let lacks = || {
-            let (history, last) = (self.history.as_ref()?, self.last_point()?);
+            let history = self.history.as_ref()?;
+            let last = self.last_point()?;
             let is_written = self.closed_head()?.clock?.blocks > last.clock().blocks;
             let is_late = history.has_passed(history.spacing_ms(), last.point()?.age_ms);
             Some((is_written && is_late) || self.is_flattened_since_point())
@@ -289,7 +292,8 @@ impl Volume {
         if !is_known || to.is_none() || self.unswept.len() > UNSWEPT_MAX {
             self.unswept.clear();
         }
-        (self.is_clean, self.compaction.changed_in) = (false, Some(self.epoch));
+        self.is_clean = false;
+        self.compaction.changed_in = Some(self.epoch);
     }
 
     /// They are deleted as soon as no clone and no replay needs them.

@@ -89,7 +89,8 @@ impl State {
         if planned_in != self.ring {
             return Err(Refusal::RingVersion { current: self.ring, found: planned_in });
         }
-        let (ring, mut events) = (self.ring_with_classes()?, Vec::new());
+        let ring = self.ring_with_classes()?;
+        let mut events = Vec::new();
         for (id, host) in moves {
             let Some(mut volume) = self.volumes.get(&id).cloned() else { continue };
             volume.move_home(host);
@@ -110,7 +111,8 @@ impl State {
     /// Checks that a volume can be written with a new home, or with new settings on its old one.
     pub(super) fn check_move(&self, volume: &Volume, ring: &Ring) -> Result<(), Refusal> {
         let Some(host) = volume.home_host() else { return Ok(()) };
-        let (layout, before) = (volume.layout(ring), self.volumes.get(&volume.id));
+        let layout = volume.layout(ring);
+        let before = self.volumes.get(&volume.id);
         if layout.only_host().is_none() && before.is_some_and(|it| it.home_host() == Some(host)) {
             return Ok(());
         }
@@ -151,7 +153,8 @@ impl State {
             let mut is_changed = false;
             for host in [host, former].into_iter().chain(of_writer).flatten() {
                 if let Some(name) = names.get(host) {
-                    (*host, is_changed) = (name.clone(), true);
+                    *host = name.clone();
+                    is_changed = true;
                 }
             }
             is_changed.then(|| Event::VolumeChanged(volume.clone()))

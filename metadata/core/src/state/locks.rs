@@ -24,7 +24,8 @@ impl State {
             return Err(too_new(volume));
         }
         if writer.is_some() && former != Some(volume.epoch) {
-            let (found, current) = (former.unwrap_or(Epoch(0)), volume.epoch);
+            let found = former.unwrap_or(Epoch(0));
+            let current = volume.epoch;
             return Err(Refusal::StaleEpoch { found, current });
         }
         let is_restarted = writer.is_some() && volume.writer == writer;
@@ -36,7 +37,8 @@ impl State {
         if volume.writer.is_none() && writer.is_some() && level >= FeatureLevel::OWNERS {
             volume.continuous_since = Some(volume.epoch);
         }
-        (volume.writer, volume.writer_site) = (writer, site);
+        volume.writer = writer;
+        volume.writer_site = site;
         volume.lock =
             Some(Lock { session, epoch: volume.epoch, owner, is_wanted: false, is_stalled: None });
         requests::fail_all(volume);
@@ -95,7 +97,9 @@ impl State {
         if volume.is_fed_only() {
             return Err(Refusal::NoWriter { name: volume.name.clone() });
         }
-        (volume.epoch, volume.lock, volume.writer) = (Epoch(epoch.0 + 1), None, None);
+        volume.epoch = Epoch(epoch.0 + 1);
+        volume.lock = None;
+        volume.writer = None;
         volume.sharers.clear();
         requests::fail_all(volume);
         Change::done(vec![Event::VolumeChanged(volume.clone())])

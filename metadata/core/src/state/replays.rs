@@ -27,7 +27,8 @@ impl State {
         second: u64,
     ) -> Result<(SnapshotId, Option<Replay>), Refusal> {
         let span = source.span_at(second).ok_or(Refusal::NOT_COVERED)?;
-        let (request, base) = (WriterRequestId(self.next_revision().0), span.base.id);
+        let request = WriterRequestId(self.next_revision().0);
+        let base = span.base.id;
         let replay = match span.log {
             SpanLog::Until(end) if end.clock().blocks > span.base.clock().blocks => Some(Replay {
                 request,
@@ -170,7 +171,8 @@ impl Volume {
         if let Some(parent) = &mut self.parent {
             parent.needed_by_head = found.needs_parent;
         }
-        (self.size, self.head) = (found.size, Some(found.head));
+        self.size = found.size;
+        self.head = Some(found.head);
         self.begin_lineage();
         fence(self, floor);
         Ok(())

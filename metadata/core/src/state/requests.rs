@@ -162,7 +162,8 @@ fn check_task(volume: &Volume, task: &Task) -> Result<(), Refusal> {
             check_new_snapshot(volume, name)?;
             let asked = |request: &WriterRequest| matches!(&request.task, Task::Snapshot { name: n, .. } if n == name);
             if volume.requests.iter().any(asked) {
-                let (volume, snapshot) = (volume.name.clone(), name.clone());
+                let volume = volume.name.clone();
+                let snapshot = name.clone();
                 return Err(Refusal::SnapshotExists { volume, snapshot });
             }
             Ok(())

@@ -51,7 +51,8 @@ impl State {
             return Err(Refusal::SnapshotExists { volume: volume.name.clone(), snapshot: name });
         }
         if let Some(snapshot) = volume.snapshots.iter_mut().find(|snapshot| snapshot.id == id) {
-            (snapshot.name, snapshot.is_retired) = (name, true);
+            snapshot.name = name;
+            snapshot.is_retired = true;
         }
         Change::done(vec![Event::VolumeChanged(volume.clone())])
     }

@@ -169,7 +169,8 @@ impl Volume {
         if snapshot.readers.is_empty() {
             return Ok(());
         }
-        let (volume, snapshot) = (self.name.clone(), snapshot.name.clone());
+        let volume = self.name.clone();
+        let snapshot = snapshot.name.clone();
         Err(Refusal::SnapshotInUse { volume, snapshot })
     }
 }

@@ -82,7 +82,8 @@ impl State {
 
     /// Deletes the chosen volumes of the trash, and their clones.
     pub(super) fn purge(&mut self, is_chosen: impl Fn(&Volume) -> bool) -> Vec<Event> {
-        let (mut purged, mut rings) = (BTreeSet::new(), BTreeSet::new());
+        let mut purged = BTreeSet::new();
+        let mut rings = BTreeSet::new();
         // A clone has a higher ID than its parent, so one pass finds all.
         self.trash.retain(|id, volume| {
             let goes =

@@ -45,7 +45,8 @@ pub(super) fn check_new_snapshot(volume: &Volume, name: &str) -> Result<(), Refu
         Some(NameError::Start) => Err(Refusal::SNAPSHOT_NAME_START),
         Some(NameError::Character) => Err(Refusal::SNAPSHOT_NAME_CHARACTER),
         None if volume.snapshots.iter().any(|snapshot| snapshot.name == name) => {
-            let (volume, snapshot) = (volume.name.clone(), name.to_owned());
+            let volume = volume.name.clone();
+            let snapshot = name.to_owned();
             Err(Refusal::SnapshotExists { volume, snapshot })
         }
         None if volume.listed_snapshots().count() >= SNAPSHOTS_MAX => Err(Refusal::SNAPSHOT_LIMIT),

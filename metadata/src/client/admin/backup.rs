@@ -40,7 +40,8 @@ impl AdminClient {
     pub async fn restore(&self, backup: Vec<u8>) -> Result<Restored, AdminError> {
         match self.find_site().await? {
             Site::Member(address, status) => {
-                let (address, cluster) = (address.to_owned(), status.cluster);
+                let address = address.to_owned();
+                let cluster = status.cluster;
                 Err(AdminError::AlreadyMember { address, cluster })
             }
             Site::Unassigned(address) => match restore_at(&self.links, address, &backup).await {

@@ -72,7 +72,9 @@ impl AdminClient {
         &self,
         link: impl Fn(&str) -> Result<Link, AttemptError>,
     ) -> Result<(String, GroupStatus, Option<String>), AdminError> {
-        let (link, began, mut grace) = (&link, Instant::now(), None);
+        let link = &link;
+        let began = Instant::now();
+        let mut grace = None;
         let ask = |address| async move {
             let answer = async { await_status(link(address)?.introduce()).await };
             (address, answer.await)
@@ -80,8 +82,10 @@ impl AdminClient {
         let asked = self.addresses.iter().map(String::as_str).map(ask);
         let mut asked: FuturesUnordered<_> = asked.collect();
         let mut silent: BTreeSet<&str> = self.addresses.iter().map(String::as_str).collect();
-        let (mut answers, mut statuses) = (Vec::new(), Vec::new());
-        let (mut round, mut denied) = (Round::default(), None);
+        let mut answers = Vec::new();
+        let mut statuses = Vec::new();
+        let mut round = Round::default();
+        let mut denied = None;
         loop {
             let next = match self.time_limit(&answers, &silent) {
                 Patience::Full => asked.next().await,
@@ -97,7 +101,8 @@ impl AdminClient {
             match answer {
                 Ok(Ok(status)) => {
                     let members = status.members.iter().map(|it| it.address.clone()).collect();
-                    let (address, has_leader) = (address.to_owned(), status.leader.is_some());
+                    let address = address.to_owned();
+                    let has_leader = status.leader.is_some();
                     answers.push(Answer { address, cluster: status.cluster, members, has_leader });
                     statuses.push(status);
                 }
@@ -120,7 +125,9 @@ impl AdminClient {
             && self.cluster().is_none()
             && self.has_other_clusters
         {
-            let (found, address, down) = (*cluster, address.clone(), down.join(", "));
+            let found = *cluster;
+            let address = address.clone();
+            let down = down.join(", ");
             return Err(AdminError::UnrelatedCluster { found, address, down });
         }
         let chosen = self.cluster().map_or_else(|| choose(&answers, self.addresses.len()), Ok)?;
@@ -183,7 +190,8 @@ fn warning(answers: &[Answer], own: Uuid, down: &[String]) -> Option<String> {
     if !strangers.is_empty() {
         return Some(format!("ignoring another cluster at {strangers}; {advice}"));
     }
-    let (address, down) = (&unrelated(answers, down)?.address, down.join(", "));
+    let address = &unrelated(answers, down)?.address;
+    let down = down.join(", ");
     Some(format!("using cluster {own} at {address}, which has no member at {down}; {advice}"))
 }
 

@@ -74,7 +74,8 @@ pub(super) fn expect_nothing(lock: &Lock) -> io::Result<()> {
 fn restore_names(dir: &Path) -> io::Result<Files> {
     let is_empty = |path: &Path| path.metadata().map(|found| found.len() == 0);
     for name in Files::list(dir)?.spares {
-        let (path, spare) = (name.path(dir), name.spare(dir));
+        let path = name.path(dir);
+        let spare = name.spare(dir);
         if path.exists() && is_empty(&path)? && !is_empty(&spare)? {
             fs::remove_file(&path)?;
         }

@@ -51,7 +51,8 @@ impl FileGuard {
 
     /// Maintains the files, and returns whether all exist. One may also seem missing while RocksDB replaces it.
     pub(super) fn tend(&self, db: &DB) -> io::Result<bool> {
-        let (dir, files) = (self.dir(), Files::list(self.dir())?);
+        let dir = self.dir();
+        let files = Files::list(self.dir())?;
         let mut seen = self.seen.lock();
         let mut is_whole = false;
         if let Some(needed) = needed(db, &files, seen.keys())? {
@@ -74,7 +75,8 @@ impl FileGuard {
 
     /// Records the end of the manifest.
     fn follow_manifest(&self, number: u64) -> io::Result<()> {
-        let (path, known) = (Name::Manifest(number).path(self.dir()), self.acknowledged.get());
+        let path = Name::Manifest(number).path(self.dir());
+        let known = self.acknowledged.get();
         if known.manifest >= (ManifestEnd { number, len: path.metadata()?.len() }) {
             return Ok(());
         }
@@ -115,7 +117,8 @@ fn needed<'a>(
 impl Seen {
     /// Starts to track a file and creates its spare, which is optional: some file systems have no hard links.
     fn first(dir: &Path, name: Name) -> Self {
-        let (path, spare) = (name.path(dir), name.spare(dir));
+        let path = name.path(dir);
+        let spare = name.spare(dir);
         let inode = |path: &Path| path.metadata().map(|found| found.ino());
         let linked = inode(&path).and_then(|own| match inode(&spare) {
             Ok(found) if found == own => Ok(()),
@@ -133,7 +136,8 @@ impl Seen {
     fn again(&mut self, dir: &Path, name: Name) -> io::Result<bool> {
         let path = name.path(dir);
         let Some(found) = if_present(fs::metadata(&path))? else { return Ok(false) };
-        let (mut kept, version) = (found.len(), Some((found.len(), found.modified()?)));
+        let mut kept = found.len();
+        let version = Some((found.len(), found.modified()?));
         // If a file is truncated, RocksDB's next write restores its length, with zeros.
         if !matches!(name, Name::Table(_)) && version != self.verified {
             kept = intact_len(&if_present(fs::read(path))?.unwrap_or_default()) as u64;

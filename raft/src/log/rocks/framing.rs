@@ -19,7 +19,8 @@ const LAST: u8 = 4;
 
 /// The length of the whole, intact writes at the start of a file.
 pub(super) fn intact_len(bytes: &[u8]) -> usize {
-    let (mut at, mut len) = (0, 0);
+    let mut at = 0;
+    let mut len = 0;
     while let Some((kind, data)) = record_at(bytes, at) {
         at += HEADER_SIZE + data.len();
         if matches!(kind, WHOLE | LAST) {

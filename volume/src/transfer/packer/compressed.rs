@@ -22,7 +22,8 @@ impl Packer {
     /// Compresses the pending pages. Returns the blocks that are full now, which are in the map. Without `all`, the last
     /// one waits for more.
     pub(super) async fn pack_compressed(&mut self, all: bool) -> Vec<(BlockRef, Bytes)> {
-        let (mut pages, mut full) = (self.compress_pending(all).await, Vec::new());
+        let mut pages = self.compress_pending(all).await;
+        let mut full = Vec::new();
         let block_size = self.cluster.identity.block_size;
         while !pages.is_empty() {
             let mut partial = self.partial.take().unwrap_or_else(|| PartialBlock {
@@ -46,7 +47,8 @@ impl Packer {
 
     async fn compress_pending(&mut self, all: bool) -> Overlay {
         let count = self.pending.len() - if all { 0 } else { self.pending.len() % FRAME_PAGES };
-        let (mut pages, mut contents) = (Overlay::default(), Vec::new());
+        let mut pages = Overlay::default();
+        let mut contents = Vec::new();
         for page in self.pending.drain(..count) {
             contents.push((pages.next_serial(), page.data.clone()));
             pages.write(page.number, page.data);
@@ -68,7 +70,8 @@ impl Packer {
 
 impl PartialBlock {
     fn add_record(&mut self, pages: &mut Overlay, room: Room) {
-        let (block, sequence) = (self.block, self.records.len() as u64 + 1);
+        let block = self.block;
+        let sequence = self.records.len() as u64 + 1;
         // No recovery reads this block, so it is not a link of the log's chain.
         let place = Place { block, epoch: Epoch(0), sequence, offset: room.used, previous: None };
         let mut batch = pages.take_record(room, Untried::Send);

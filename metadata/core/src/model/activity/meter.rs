@@ -72,7 +72,8 @@ impl Meter {
 
     /// Begins a request. When it ends, call the returned function with whether it succeeded.
     pub fn begin(&self, operation: Operation, bytes: u64) -> impl FnOnce(bool) {
-        let (began, mut queue) = (self.opened.elapsed(), self.queue.lock());
+        let began = self.opened.elapsed();
+        let mut queue = self.queue.lock();
         let queued = Queued(self, queue.clock);
         *queue.requests.entry(queued.1).or_default() += 1;
         move |is_ok| {

@@ -113,7 +113,8 @@ impl Known {
     }
 
     fn apply_list(&mut self, answer: Answer) {
-        (self.position, self.revision) = (None, None);
+        self.position = None;
+        self.revision = None;
         match answer {
             Answer::Cluster { healing, level, .. } => {
                 (self.healing, self.level) = (healing, Some(level))
@@ -156,7 +157,8 @@ impl Known {
                 Arc::make_mut(peers).remove(&id);
             }
             (Event::VolumeChanged(volume), Some(all)) => {
-                (all.revision, all.last_id) = (revision, all.last_id.max(volume.id.get()));
+                all.revision = revision;
+                all.last_id = all.last_id.max(volume.id.get());
                 all.insert(volume);
             }
             (Event::VolumeDeleted(id), Some(all)) => {

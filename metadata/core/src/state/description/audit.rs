@@ -116,14 +116,15 @@ fn utc(second: u64) -> impl Display {
 
 /// How a ring differs from the current one.
 fn ring_changes(state: &State, new: &Ring) -> Option<String> {
-    let (old, block_size) = (state.rings.get(&state.ring)?, state.global.as_ref()?.block_size);
+    let old = state.rings.get(&state.ring)?;
+    let block_size = state.global.as_ref()?.block_size;
     let name = |id: PeerId| {
         state.peers.get(&id).map_or_else(|| id.to_string(), |peer| peer.address.clone())
     };
     let mut changes = Vec::new();
     for member in &new.members {
-        let (peer, weight) =
-            (name(member.peer), Size(member.size().saturating_mul(block_size.into())));
+        let peer = name(member.peer);
+        let weight = Size(member.size().saturating_mul(block_size.into()));
         match old.members.iter().find(|former| former.peer == member.peer) {
             None => changes.push(format!("add peer {peer}")),
             Some(former) if former.weight != member.weight && former.size() != member.size() => {
