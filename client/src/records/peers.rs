@@ -30,7 +30,7 @@ pub enum PeerResult<'a> {
         still_listed: Vec<Uuid>,
         ring: RingRecord,
     },
-    VolumeHealth {
+    Verdict {
         ok_to_stop: bool,
         reasons: &'a [String],
     },

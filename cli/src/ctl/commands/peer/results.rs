@@ -4,7 +4,7 @@ use torus_client::metadata::{Daemon, names};
 use torus_client::peers::add::Added;
 use torus_client::peers::leave::{Drained, Removed};
 use torus_client::peers::rings::{summary, too_small};
-use torus_client::peers::stop::VolumeHealth;
+use torus_client::peers::stop::StopCheck;
 use torus_client::records;
 use torus_client::records::peers::PeerResult;
 use torus_client::text::count;
@@ -82,13 +82,13 @@ pub(super) fn removed(result: Removed) -> Report {
     Report::new(text, json).with_warnings_in_text(shortage)
 }
 
-pub(super) fn verdict(VolumeHealth { peers, reasons }: VolumeHealth) -> Report {
+pub(super) fn verdict(StopCheck { peers, reasons }: StopCheck) -> Report {
     let peers = names(peers);
     let text = match &reasons[..] {
         [] => format!("Peer {peers} can be stopped: all volumes stay available.\n"),
         reasons => format!("Do not stop peer {peers} now:\n- {}\n", reasons.join("\n- ")),
     };
-    let json = PeerResult::VolumeHealth { ok_to_stop: reasons.is_empty(), reasons: &reasons };
+    let json = PeerResult::Verdict { ok_to_stop: reasons.is_empty(), reasons: &reasons };
     Report { exit_code: (!reasons.is_empty()).into(), ..Report::new(text, json) }
 }
 
