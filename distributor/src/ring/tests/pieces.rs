@@ -47,6 +47,15 @@ fn a_new_host_gets_its_share_and_moves_at_most_about_twice_that() {
     assert!((2850..3150).contains(&new) && moved.len() < 2 * new, "{new} of {}", moved.len());
 }
 
+/// As in a rolling restart that adds the zones.
+#[test]
+fn pieces_have_places_while_the_disks_of_a_host_name_different_zones() {
+    let ring = ring_of("r1/h1 r1/h1 r1/h2 r1/h2 r2/h3 h3");
+    let code = ErasureCode::ALL[0];
+    assert!(!places(&Placer::new(&ring), code, 1).contains(&0));
+    assert!(!Candidates::new(&ring, &Coding { code, class: None }).survive_zone());
+}
+
 proptest! {
     #[test]
     fn pieces_are_kept_apart_and_an_absence_moves_no_others(

@@ -89,20 +89,19 @@ impl Candidates {
                 taken[piece.index()] = self.choose(&taken, order(piece), |member| !member.is_away);
             }
         }
-        self.check(&taken);
+        if torus_base::is_checking!() {
+            self.check(&taken);
+        }
         taken.into_iter().map(|place| Some(place?.peer)).collect()
     }
 
+    /// Zones cannot be checked: the disks of one host may name different ones, and the limit of the host comes first.
     fn check(&self, places: &[Option<Candidate>]) {
         for place in places.iter().flatten() {
-            let count = |domain: fn(&Candidate) -> usize| {
-                places.iter().flatten().filter(|other| domain(other) == domain(place)).count()
-            };
             let own = places.iter().flatten().filter(|other| other.peer == place.peer).count();
             assert!(own == 1 && !place.is_away, "{} has two pieces, or is away", place.peer);
-            assert!(count(|it| it.host) <= self.code.parity(), "a host has too many pieces");
-            let is_spread = count(|it| it.zone) <= self.code.parity();
-            assert!(is_spread || !self.survive_zone(), "a zone has too many pieces");
+            let on_host = places.iter().flatten().filter(|other| other.host == place.host).count();
+            assert!(on_host <= self.code.parity(), "a host has too many pieces");
         }
     }
 
@@ -113,7 +112,11 @@ impl Candidates {
 
     /// Whether blocks with all their pieces in place can be read without any one of the largest zones.
     pub fn survive_zone(&self) -> bool {
+        // A host whose disks name two zones makes the zones look more than they are, so try a placement too.
+        let places = self.places(|_| 0..self.members.len());
+        let used = self.sizes(|member| places.contains(&Some(member.peer)).then_some(member.zone));
         self.suffice(|member| (!member.is_away).then_some(member.zone))
+            && used.into_values().all(|pieces| pieces <= self.code.parity())
     }
 
     /// How many pieces of a block have a place, and the most of them that one host has.
