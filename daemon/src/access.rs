@@ -194,13 +194,9 @@ async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure
     let mut last = String::new();
     poll(RETRY, async || {
         for address in addresses {
-            let why = match request::ask_as_stranger(
-                address.as_str(),
-                Some(token.authority),
-                &request,
-            )
-            .await
-            {
+            let answer =
+                request::ask_as_stranger(address.as_str(), Some(token.authority), &request);
+            let why = match answer.await {
                 Ok(Answer::Granted(key)) => return Ok(Some(key)),
                 Ok(Answer::Refused(why)) => {
                     return Err(Failure::new(
@@ -211,7 +207,8 @@ async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure
                 Ok(Answer::Later(why)) => why,
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                     return Err(Failure::failed(format!(
-                        "cannot join the cluster at {address}: {error}; is the token for this cluster?"
+                        "cannot join the cluster at {address}: {error}; \
+                         is the token for this cluster?"
                     )));
                 }
                 Err(error) => error.to_string(),
@@ -222,7 +219,8 @@ async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure
             }
         }
         Ok(None)
-}).await
+    })
+    .await
 }
 
 /// Decides who may connect, and who gets credentials.

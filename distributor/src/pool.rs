@@ -32,6 +32,7 @@ use crate::hedge::{Budget, Miss};
 use crate::outliers::OutlierDetector;
 use crate::protocol::LIST_MAX;
 use crate::rings::Rings;
+use crate::write::ReplicatedWrite;
 use crate::{Health, PeerError, Peers, Refusal, Request, Response};
 
 /// How long operations wait after a start for the first reply of the metadata service, and for the
@@ -288,7 +289,9 @@ impl BlockPool for Distributor {
             .collect();
         let answers =
             peers.iter().map(|&peer| self.send_in_sequence(peer, Arc::clone(&batches))).collect();
-        Arc::clone(&self.shared).collect(peers, Change::Delete, answers).boxed()
+        Arc::clone(&self.shared)
+            .collect(ReplicatedWrite::new(peers), Change::Delete, answers)
+            .boxed()
     }
 
     fn list(

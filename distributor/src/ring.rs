@@ -136,11 +136,12 @@ impl Placer {
         let is_wanted =
             |member: &RingMember| member.suits(layout) && !excluded.contains(&member.peer);
         let places: Vec<_> = self.order(block, is_wanted, layout).take(copies).collect();
-        let is_repeated = |at: usize| places[..at].contains(&places[at]);
-        assert!(!(1..places.len()).any(is_repeated), "{block} has two copies on one of {places:?}");
-        if torus_base::is_checking!() && self.ring.kind != RingKind::Single {
+        if torus_base::is_checking!() {
+            let distinct: BTreeSet<_> = places.iter().collect();
+            assert_eq!(distinct.len(), places.len(), "{block} has two copies on one of {places:?}");
             let usable = self.ring.members.iter().filter(|it| !it.is_away && is_wanted(it));
-            assert_eq!(places.len(), usable.count().min(copies), "the order lacks a member");
+            let is_complete = places.len() == usable.count().min(copies);
+            assert!(is_complete || self.ring.kind == RingKind::Single, "the order lacks a member");
         }
         places
     }

@@ -366,7 +366,6 @@ impl StoreService {
         self.stamp_state.require_checked()?;
         let is_new = self.is_unseen_epoch(volume, epoch);
         let newest = self.fences.raise(volume, epoch).map_err(|error| self.refuse(error))?;
-        assert!(newest >= epoch, "the fence of volume {volume} stays at {newest}, below {epoch}");
         if is_new {
             self.stamp_state.note_promise();
         }

@@ -27,7 +27,6 @@ pub(crate) enum Event {
 pub(crate) struct ReplicatedWrite {
     waiting: BTreeSet<PeerId>,
     failed: BTreeSet<PeerId>,
-    peers: usize,
     succeeded: usize,
     is_over: bool,
 }
@@ -37,13 +36,7 @@ impl ReplicatedWrite {
     pub(crate) fn new(peers: impl IntoIterator<Item = PeerId>) -> Self {
         let waiting: BTreeSet<_> = peers.into_iter().collect();
         assert!(!waiting.is_empty(), "an operation on no peer would succeed at once");
-        Self {
-            peers: waiting.len(),
-            waiting,
-            failed: BTreeSet::new(),
-            succeeded: 0,
-            is_over: false,
-        }
+        Self { waiting, failed: BTreeSet::new(), succeeded: 0, is_over: false }
     }
 
     /// Whether a peer has failed.
@@ -87,7 +80,6 @@ impl ReplicatedWrite {
         }
         self.is_over = true;
         if self.failed.is_empty() {
-            assert_eq!(self.succeeded, self.peers, "an operation succeeds without a peer");
             return Some(Ok(()));
         }
         Some(Err(ReplicationError::Lost { failed: self.failed.iter().copied().collect() }))

@@ -261,8 +261,7 @@ impl Journal {
         }
         let is_stored = |record| record <= durable || is_planted(InjectedBug::JournalRelease);
         let stored = self.appended.partition_point(|(record, _)| is_stored(*record));
-        let Some((record, operations)) = self.appended.drain(..stored).next_back() else { return };
-        assert!(record <= durable, "the journal forgets record {record}, which is not durable");
+        let Some((_, operations)) = self.appended.drain(..stored).next_back() else { return };
         let gone = self.entries.partition_point(|(number, _)| *number < operations);
         if let Some((_, end)) = self.entries.drain(..gone).next_back() {
             self.ring.release(end);

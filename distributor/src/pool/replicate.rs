@@ -49,23 +49,23 @@ impl Shared {
             self.ask(peer, request(index)).map(move |answer| (peer, answer))
         };
         let answers = peers.iter().enumerate().map(send).collect();
+        let write = ReplicatedWrite::new(peers.iter().copied());
         if let Change::Append(_) = change {
-            return Arc::clone(self).collect(peers, change, answers).boxed();
+            return Arc::clone(self).collect(write, change, answers).boxed();
         }
         // Use a task: only writers poll without delay, and a reply that is picked up late would look slow.
-        let task = tokio::spawn(Arc::clone(self).collect(peers.clone(), change, answers));
+        let task = tokio::spawn(Arc::clone(self).collect(write, change, answers));
         let ended = AbortOnDropHandle::new(task);
         ended.map(|it| it.unwrap_or(Err(ReplicationError::Lost { failed: peers }))).boxed()
     }
 
-    /// Waits for the outcome of a change that was sent to all of `peers`.
+    /// Waits for the outcome of a change that was sent to all peers of `write`.
     pub(super) async fn collect(
         self: Arc<Self>,
-        peers: Vec<PeerId>,
+        mut write: ReplicatedWrite,
         change: Change,
         mut answers: FuturesUnordered<impl Future<Output = Answer>>,
     ) -> Result<(), ReplicationError> {
-        let mut write = ReplicatedWrite::new(peers);
         let mut waited = Duration::ZERO;
         self.avoid_slow();
         loop {
