@@ -35,6 +35,10 @@ pub use security::{
     Halves, Security, ask_for_credentials, authority_at, connect_for_data, has_several_clusters,
     is_plain, newest_authority_at, plain_halves, secure_process, server_halves,
 };
+#[cfg(feature = "bench")]
+pub use tls::bench;
+#[cfg(any(test, feature = "fuzz"))]
+pub use tls::fuzz;
 pub use tls::{Protocol, TlsClient, TlsReader, TlsServer, TlsStream, TlsWriter, peer_tls};
 pub use web::WebTls;
 

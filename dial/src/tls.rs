@@ -519,7 +519,12 @@ impl ServerCertVerifier for Accepted {
     }
 }
 
+#[cfg(feature = "bench")]
+pub mod bench;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod handshake;
+mod receive;
 mod record;
 mod stream;
 #[cfg(test)]

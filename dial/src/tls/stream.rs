@@ -7,13 +7,12 @@ use std::io::{self, IoSlice};
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Buf, BytesMut};
-use parking_lot::Mutex;
+use bytes::Buf;
+use rustls::ContentType;
 use rustls::pki_types::CertificateDer;
-use rustls::{ContentType, Error};
 use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf, join};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -21,41 +20,12 @@ use tokio_util::io::poll_read_buf;
 use uuid::Uuid;
 
 use super::handshake::{self, Side, invalid};
-use super::record::{RECORD_MAX, RecordKey, whole_record};
+use super::receive::{CLOSE_NOTIFY, Direction, KEY_UPDATE, Receiver, Session};
+use super::record::{RECORD_MAX, RecordKey};
 use crate::fingerprint_of;
 
 /// The largest amount of data that is encrypted at once, in bytes.
 const WRITE_MAX: usize = 16 * RECORD_MAX;
-
-// The messages that may follow the handshake (RFC 8446, 4.6.3 and 6.1). Daemons issue no tickets.
-const KEY_UPDATE: &[u8] = &[24, 0, 0, 1, 0];
-const KEY_UPDATE_WITH_REQUEST: &[u8] = &[24, 0, 0, 1, 1];
-const CLOSE_NOTIFY: &[u8] = &[1, 0];
-
-enum Direction {
-    Sending,
-    Receiving,
-}
-
-type NextKey = dyn FnMut(Direction) -> Result<RecordKey, Error> + Send;
-
-/// What both directions need.
-struct Session {
-    next_key: Mutex<Box<NextKey>>,
-    /// The other side has asked for a new key.
-    owes_update: AtomicBool,
-    has_failed: AtomicBool,
-}
-
-impl Session {
-    /// Runs a step unless an earlier one has failed: no record may follow an error.
-    fn guard(&self, step: impl FnOnce() -> Result<(), Error>) -> io::Result<()> {
-        if self.has_failed.load(Ordering::Relaxed) {
-            return Err(io::ErrorKind::BrokenPipe.into());
-        }
-        step().inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed)).map_err(invalid)
-    }
-}
 
 /// A connection after the handshake.
 pub type TlsStream<S> = Join<TlsReader<S>, TlsWriter<S>>;
@@ -65,17 +35,13 @@ pub struct TlsReader<S> {
     socket: OwnedReadHalf,
     session: Arc<Session>,
     side: PhantomData<fn() -> S>,
-    key: RecordKey,
+    receiver: Receiver,
     /// The name of the agreed protocol.
     pub(super) protocol: Vec<u8>,
-    /// Those of the other side, its own first.
+    /// The certificates of the other side, its own first.
     pub(super) certificates: Vec<CertificateDer<'static>>,
-    received: BytesMut,
     /// Bytes to receive at once.
     read_ahead: usize,
-    /// Decrypted data for which the caller had no space.
-    rest: BytesMut,
-    is_closed: bool,
 }
 
 /// The sending direction.
@@ -105,21 +71,16 @@ pub(crate) async fn open<S: Side>(
         Direction::Sending => RecordKey::new(suite, secrets.update_tx_secret()?),
         Direction::Receiving => RecordKey::new(suite, secrets.update_rx_secret()?),
     };
-    let (owes_update, has_failed) = Default::default();
-    let session =
-        Arc::new(Session { next_key: Mutex::new(Box::new(next_key)), owes_update, has_failed });
+    let session = Arc::new(Session::new(next_key));
     let (reader, writer) = socket.into_split();
     let reader = TlsReader {
         socket: reader,
         session: Arc::clone(&session),
         side: PhantomData,
-        key: RecordKey::new(suite, first.rx).map_err(invalid)?,
+        receiver: Receiver::new(RecordKey::new(suite, first.rx).map_err(invalid)?, received, rest),
         protocol,
         certificates,
-        received,
         read_ahead,
-        rest,
-        is_closed: false,
     };
     let writer = TlsWriter {
         socket: writer,
@@ -139,42 +100,6 @@ impl<S: Side> TlsReader<S> {
     pub fn authority(&self) -> Option<Uuid> {
         self.certificates.last().map(|it| fingerprint_of(it))
     }
-
-    /// Decrypts what was received, as far as the caller has space.
-    fn decrypt(&mut self, buffer: &mut ReadBuf<'_>) -> io::Result<()> {
-        let given = self.rest.len().min(buffer.remaining());
-        buffer.put_slice(&self.rest[..given]);
-        self.rest.advance(given);
-        self.session.guard(|| {
-            while buffer.remaining() > 0
-                && !self.is_closed
-                && let Some(length) = whole_record(&self.received)
-            {
-                match self.key.open(&mut self.received[..length])? {
-                    (ContentType::ApplicationData, data) => {
-                        let (fitting, rest) = data.split_at(data.len().min(buffer.remaining()));
-                        buffer.put_slice(fitting);
-                        self.rest.extend_from_slice(rest);
-                    }
-                    (ContentType::Handshake, update @ (KEY_UPDATE | KEY_UPDATE_WITH_REQUEST)) => {
-                        self.session.owes_update.fetch_or(update != KEY_UPDATE, Ordering::Relaxed);
-                        self.key = self.session.next_key.lock()(Direction::Receiving)?;
-                    }
-                    (ContentType::Alert, &[_, why]) if why == CLOSE_NOTIFY[1] => {
-                        self.is_closed = true
-                    }
-                    (ContentType::Alert, &[_, why]) => {
-                        return Err(Error::AlertReceived(why.into()));
-                    }
-                    (kind, _) => {
-                        return Err(Error::General(format!("{kind:?} after the handshake")));
-                    }
-                }
-                self.received.advance(length);
-            }
-            Ok(())
-        })
-    }
 }
 
 impl<S: Side> AsyncRead for TlsReader<S> {
@@ -186,13 +111,16 @@ impl<S: Side> AsyncRead for TlsReader<S> {
         let this = &mut *self;
         let before = buffer.filled().len();
         loop {
-            this.decrypt(buffer)?;
-            if buffer.filled().len() > before || buffer.remaining() == 0 || this.is_closed {
+            this.receiver.decrypt(&this.session, buffer)?;
+            if buffer.filled().len() > before
+                || buffer.remaining() == 0
+                || this.receiver.is_closed()
+            {
                 return Poll::Ready(Ok(()));
             }
-            this.received.reserve(this.read_ahead);
+            this.receiver.received.reserve(this.read_ahead);
             let socket = Pin::new(&mut this.socket);
-            if ready!(poll_read_buf(socket, context, &mut this.received))? == 0 {
+            if ready!(poll_read_buf(socket, context, &mut this.receiver.received))? == 0 {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
         }
