@@ -27,7 +27,7 @@ fn all_is_well() {
             Usable    28.5 GiB with 2 copies of each block, 20.0 GiB provisioned
             Free      21.0 GiB
             Volumes   2, 1 in use
-            Copies    not counted yet
+            Copies    no volume lacks copies
             Metadata  2 voters, none may fail
             Hosts     1, none may fail
 
@@ -51,7 +51,7 @@ fn each_thing_that_is_wrong_has_a_line() {
             Usable    19.0 GiB with 2 copies of each block, 20.0 GiB provisioned
             Free      14.0 GiB
             Volumes   2, 1 in use
-            Copies    not known while peers are down or sick
+            Copies    missing in 2 volumes
             Metadata  2 voters, 1 up: no majority
             Hosts     1, none may fail
 
@@ -108,7 +108,7 @@ fn without_a_majority_there_is_what_was_known_last() {
             Usable    28.5 GiB with 2 copies of each block, 20.0 GiB provisioned
             Free      14.0 GiB
             Volumes   2, 1 in use
-            Copies    not known while peers are down or sick
+            Copies    missing in 2 volumes
             Metadata  2 voters, 1 up: no majority
             Hosts     1, none may fail
 
@@ -150,7 +150,7 @@ fn disks_are_grouped_by_host() {
         Usable    38.0 GiB with 3 copies of each block, 0 B provisioned
         Free      28.0 GiB
         Volumes   0, 0 in use
-        Copies    not known while peers are down or sick
+        Copies    no volume lacks copies
         Metadata  5 voters, no host may fail
         Hosts     3, none may fail
 
