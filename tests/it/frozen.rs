@@ -1,4 +1,4 @@
-//! Snapshots of what users and their scripts rely on: help, configuration keys, JSON fields, errors.
+//! Snapshots of what users and their scripts rely on: help, configuration keys, JSON fields, errors, Rust paths.
 //!
 //! Most of the snapshots are the pages in `docs/reference/`. After an intended change, run these
 //! tests with `UPDATE_EXPECT=1` and review the difference. Text may be reworded and fields may be
@@ -10,6 +10,7 @@ mod errors;
 mod help;
 mod json;
 mod routes;
+mod rust_api;
 
 use std::time::Duration;
 
