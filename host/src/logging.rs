@@ -127,7 +127,7 @@ fn with_moved_modules(filter: Targets) -> Targets {
     filter.clone().with_targets(moved.into_iter().rev()).with_targets(filter)
 }
 
-/// openraft warns of each heartbeat that a learner is spared. Only a filter that names openraft shows that.
+/// openraft warns when a learner is spared a heartbeat. Only a filter that names openraft shows that.
 fn without_heartbeats(filter: Targets) -> Targets {
     const TARGET: &str = "openraft::core::heartbeat";
     let is_named = filter.iter().any(|(target, _)| target.starts_with("openraft"));

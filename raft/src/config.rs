@@ -40,7 +40,7 @@ openraft::declare_raft_types!(
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = EntryPayload<Command, u64, BasicNode>;
+pub(crate) type Payload = EntryPayload<Command, Membership>;
 pub(crate) type Entry = openraft::Entry<LeaderId, Payload>;
 pub(crate) type Membership = openraft::Membership<u64, BasicNode>;
 pub(crate) type StoredMembership = StoredMembershipOf<TypeConfig>;

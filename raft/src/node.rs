@@ -18,6 +18,7 @@ mod upkeep;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -81,6 +82,7 @@ pub struct RaftNode {
     space: Arc<Space>,
     leadership: watch::Receiver<Leadership>,
     failure: watch::Receiver<Option<Failure>>,
+    is_closing: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -298,11 +300,12 @@ impl RaftNode {
 
     /// Stops the node and releases the folder. Later calls fail.
     pub async fn shutdown(&self) {
+        self.is_closing.store(true, Ordering::SeqCst);
         for task in &self.tasks {
             task.abort();
         }
         self.reads.stop();
-        if let Err(err) = self.raft.shutdown().await {
+        if let Err(err) = self.raft.try_shutdown().await {
             tracing::warn!(error = %err, "Raft did not shut down cleanly");
         }
         let log = self.log.clone();
@@ -337,17 +340,8 @@ impl RaftNode {
         database: Arc<Database>,
         app: impl StateMachine,
     ) -> Result<Self, Error> {
-        let dir = snapshot_dir(&options.dir);
-        let latency = options.storage.latency();
         let blocking = Blocking::of(&*options.storage);
-        let open = move || {
-            divergence::discard(&database, &dir)?;
-            let snapshots = SnapshotStore::open(&dir, identity.group, blocking)?;
-            let log = LogStore::open(database, latency)?;
-            check_no_gap(&log, &snapshots)?;
-            Ok((log, Arc::new(snapshots)))
-        };
-        let (log, snapshots) = run_blocking(blocking, open).await?;
+        let (log, snapshots) = log_and_snapshots(&options, identity, database).await?;
         let engine = openraft::Config { enable_elect: !log.lacks_lost(), ..engine };
         let space = Space::of(Arc::clone(&options.storage), options.dir.clone());
         let machine = Machine::new(Box::new(app), snapshots.clone(), space.clone());
@@ -364,7 +358,9 @@ impl RaftNode {
                     unsupported.map_or_else(|| start_error(err.into()), Error::Unsupported)
                 })?;
         let (leadership, leadership_task) = monitor::leadership(&raft, network.clone());
-        let stops = monitor::Stops { log: log.clone(), unsupported };
+        let is_closing = Arc::<AtomicBool>::default();
+        let stops =
+            monitor::Stops { log: log.clone(), unsupported, is_closing: is_closing.clone() };
         let (failure, failure_task) =
             monitor::failure(&raft, log.health(), stops, DiskLimits::default());
         let reads = Reads::start(raft.clone(), network.clone());
@@ -403,6 +399,7 @@ impl RaftNode {
             space,
             leadership,
             failure,
+            is_closing,
             tasks,
         })
     }
@@ -462,6 +459,25 @@ async fn stores(options: &Options) -> Result<Stores, Error> {
     run_blocking(Blocking::of(&*options.storage), open).await
 }
 
+/// Opens the log and the snapshots, after discarding them if the node has diverged.
+async fn log_and_snapshots(
+    options: &Options,
+    identity: Identity,
+    database: Arc<Database>,
+) -> Result<(LogStore, Arc<SnapshotStore>), Error> {
+    let dir = snapshot_dir(&options.dir);
+    let latency = options.storage.latency();
+    let blocking = Blocking::of(&*options.storage);
+    let open = move || {
+        divergence::discard(&database, &dir)?;
+        let snapshots = SnapshotStore::open(&dir, identity.group, blocking)?;
+        let log = LogStore::open(database, latency)?;
+        check_no_gap(&log, &snapshots)?;
+        Ok((log, Arc::new(snapshots)))
+    };
+    run_blocking(blocking, open).await
+}
+
 /// Makes the folders themselves durable. If the folder were lost in a power failure, the node would
 /// start as a new one and forget its votes.
 fn sync_folders(dir: &Path) -> Result<(), Error> {
@@ -469,8 +485,7 @@ fn sync_folders(dir: &Path) -> Result<(), Error> {
     synced.map_err(|source| Error::Io { path: dir.to_owned(), source })
 }
 
-/// Rejects a log whose purged beginning is in no snapshot: openraft would apply the rest to an
-/// empty state.
+/// Rejects a log whose purged beginning is in no snapshot. openraft would refuse it too, but only with a text.
 fn check_no_gap(log: &LogStore, snapshots: &SnapshotStore) -> Result<(), Error> {
     let snapshot = snapshots.last_index();
     match log.purged() {

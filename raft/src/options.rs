@@ -78,9 +78,8 @@ impl Timing {
 
 impl Default for Timing {
     /// A failed leader is replaced after 1.0 to 1.3 s. A disk sync may take nearly 0.4 s, many times
-    /// what a healthy disk needs, without causing an election. openraft gives a heartbeat one interval
-    /// (`HeartbeatWorker::do_run`), so that is the longest round trip to a voter. Two must fit into the lease, each
-    /// rounded up to a tick of 13/64 of the interval.
+    /// what a healthy disk needs, without causing an election. A heartbeat may take one interval
+    /// (openraft's `HeartbeatSend::send`), so that is the longest round trip to a voter. Two must fit into the lease.
     fn default() -> Self {
         Self { heartbeat_ms: 256, election_min_ms: 400, election_max_ms: 650 }
     }
@@ -101,13 +100,14 @@ pub(crate) fn engine(options: &Options) -> Result<openraft::Config, Error> {
         max_in_snapshot_log_to_keep: options.keep_entries,
         replication_lag_threshold: options.snapshot_after.saturating_mul(2),
         enable_pre_vote: Some(true),
-        // A restarted leader must win an election again. Restoring its leadership from the
-        // stored vote would assume a lease that no follower has granted.
+        // A restarted leader would stand for election at once, without a pre-vote, and even if it
+        // has lost entries.
         enable_leader_restore: Some(false),
         // A member whose log has gone back may have forgotten more than entries: see
         // `node::readmission`.
         allow_log_reversion: None,
-        // openraft requires at least the lease plus the longest election time.
+        // A leader that no quorum has answered within the lease sends nothing for this long, not even entries,
+        // so that the others can elect. openraft requires at least the lease plus the longest election time.
         quorum_loss_probe_interval: Some(timing.election_max_ms.saturating_mul(3)),
         ..openraft::Config::default()
     }

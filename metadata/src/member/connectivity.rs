@@ -62,7 +62,7 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
         let is_learner =
             status.members.iter().any(|it| it.node == status.node && it.role == Role::Learner);
         for member in &status.members {
-            // openraft keeps its links when the address of a member changes.
+            // An earlier redirection would override the new address, even in the links that openraft makes for it.
             if addresses
                 .insert(member.node, member.address.clone())
                 .is_some_and(|old| old != member.address)

@@ -9,13 +9,13 @@ use std::time::Duration;
 use openraft::errors::{
     ChangeMembershipError, ClientWriteError, Fatal, PreconditionFailed, RaftError,
 };
-use openraft::{BasicNode, ChangeMembers, Precondition};
+use openraft::{BasicNode, ChangeMembers, Instant, Precondition};
 
 use super::{RaftNode, known_leader, leader_in};
 use crate::config::{Metrics, TypeConfig};
 use crate::error::{Leader, MemberError};
 use crate::metrics::Watcher;
-use crate::status;
+use crate::status::{self, Leadership};
 
 /// How long a change may take. Committing it needs a round trip and a sync; the rest allows for an
 /// election.
@@ -70,12 +70,45 @@ impl RaftNode {
         if voters.is_empty() {
             return Err(MemberError::NoVoter);
         }
-        let metrics = self.metrics();
+        let mut metrics = self.metrics();
         let unknown = |node: &&u64| metrics.membership_config.get_node(node).is_none();
         if let Some(node) = voters.iter().find(unknown) {
             return Err(MemberError::NotMember { node: *node });
         }
+        // openraft would add a third set of voters to an incomplete change. Earlier versions expect at most two.
+        let configs = metrics.membership_config.membership().get_joint_config();
+        if let [_, last] = configs.as_slice()
+            && !configs.contains(&voters)
+        {
+            self.change(&metrics, Changes::ReplaceAllVoters(last.clone()), true).await?;
+            metrics = self.metrics();
+        }
+        self.wake_learners(&voters).await;
         self.change(&metrics, Changes::ReplaceAllVoters(voters), true).await
+    }
+
+    /// Gets a recent answer from each learner among the future `voters`, if it can.
+    ///
+    /// The last answer of a learner may be older than the lease, as it is spared most heartbeats. Once it votes, the
+    /// leader would seem to have lost its quorum, and would send nothing for seconds (openraft's `QuorumLossProbe`).
+    async fn wake_learners(&self, voters: &BTreeSet<u64>) {
+        let metrics = self.metrics();
+        let learners = metrics.membership_config.membership().non_write_voter_ids();
+        let learners: Vec<u64> = learners.filter(|node| voters.contains(node)).collect();
+        if learners.is_empty() || !metrics.state.is_leader() {
+            return;
+        }
+        self.network.learners().retain(|node| !learners.contains(node));
+        let interval = Duration::from_millis(self.options.timing.heartbeat_ms);
+        let have_answered = |now: &Metrics| {
+            let sent = |node| now.heartbeat.as_ref()?.get(node).copied()?;
+            learners.iter().all(|node| sent(node).is_some_and(|at| at.elapsed() < interval))
+        };
+        if self.raft.trigger().heartbeat().await.is_ok() {
+            let mut now = Watcher::of(&self.raft);
+            // The other voters may be enough for a quorum.
+            drop(tokio::time::timeout(interval * 2, now.wait_for(have_answered)).await);
+        }
     }
 
     /// Removes a member. The removed node is not notified: stop it afterwards, and never reuse its
@@ -146,8 +179,8 @@ impl RaftNode {
         Err(MemberError::NotLeader { leader: known_leader(&self.raft) })
     }
 
-    /// Proposes a change on top of the membership in `metrics`; returns once it is committed and
-    /// no longer joint.
+    /// Proposes a change on top of the membership in `metrics`; returns once it is committed. A change of
+    /// the voters is no longer joint then. openraft skips the joint step if all old and new majorities overlap.
     async fn change(
         &self,
         metrics: &Metrics,
@@ -156,7 +189,12 @@ impl RaftNode {
     ) -> Result<(), MemberError> {
         let last_membership_log_id = *metrics.membership_config.log_id();
         let guard = [Precondition::LastMembershipLogId { last_membership_log_id }];
-        let change = self.raft.change_membership_if(change, retain, guard);
+        let change = async {
+            // openraft refuses a change until the leader has committed an entry of its own.
+            let is_ready = |now: &Metrics| !now.state.is_leader() || Leadership::of(now).is_self;
+            Watcher::of(&self.raft).wait_for(is_ready).await;
+            self.raft.change_membership_if(change, retain, guard).await
+        };
         match tokio::time::timeout(TIMEOUT, change).await {
             Ok(Ok(done)) => {
                 // openraft answers before it publishes its metrics, on which the next change builds.

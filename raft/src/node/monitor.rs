@@ -1,5 +1,6 @@
 //! Monitors openraft and the disk, and publishes changes of the leader and failures.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -50,10 +51,15 @@ pub(super) fn leadership(
             // Only a committed membership counts: until then, former voters may have to be elected.
             let settled = now.membership_config.log_id().filter(|id| Some(*id) <= now.last_applied);
             if known.replace((settled, now.state)) != Some((settled, now.state)) {
-                rest_learners(&raft, &network, now, settled.is_some());
+                let learners = now.membership_config.membership().non_write_voter_ids();
+                *network.learners() = learners.filter(|_| settled.is_some()).collect();
             }
-            // During log replay the node may be the only voter, and would lead unelected (`handle_tick_election`).
-            raft.runtime_config().elect(!network.abstains());
+            // During log replay the node may be the only voter, and would lead unelected (`Engine::elect_if_due`).
+            let may_elect = !network.abstains();
+            // Each call of `elect` wakes openraft, which publishes its metrics again. That would never end.
+            if raft.runtime_config().is_elect_enabled() != may_elect {
+                raft.runtime_config().elect(may_elect);
+            }
             Leadership::of(now)
         };
         while let Some(now) = metrics.read_next(&mut read).await {
@@ -67,25 +73,20 @@ pub(super) fn leadership(
     (published, tokio::spawn(follow))
 }
 
-/// Lets learners idle: few heartbeats, and no ticks, which drive elections and heartbeats (`RaftCore::handle_tick`).
-fn rest_learners(raft: &Raft, network: &Network, now: &Metrics, is_settled: bool) {
-    let mut learners = network.learners();
-    *learners = now.membership_config.membership().learner_ids().filter(|_| is_settled).collect();
-    raft.runtime_config().tick(!(now.state.is_learner() && learners.contains(&now.id)));
-}
-
 /// The reasons for which a node stops by itself.
 pub(super) struct Stops {
     /// Knows whether the node has diverged.
     pub(super) log: LogStore,
     pub(super) unsupported: Arc<OnceLock<Unsupported>>,
+    /// Set before a regular shutdown, which is no failure.
+    pub(super) is_closing: Arc<AtomicBool>,
 }
 
 /// Publishes the failure of openraft, of the disk or of the state, once.
 pub(super) fn failure(
     raft: &Raft,
     health: Arc<Health>,
-    Stops { log, unsupported }: Stops,
+    Stops { log, unsupported, is_closing }: Stops,
     limits: DiskLimits,
 ) -> (watch::Receiver<Option<Failure>>, JoinHandle<()>) {
     let (publish, published) = watch::channel(None);
@@ -98,7 +99,7 @@ pub(super) fn failure(
                 let _ = raft.shutdown().await;
                 Failure::Diverged(divergence)
             }
-            reason = fatal(&raft) => {
+            reason = fatal(&raft, &is_closing) => {
                 unsupported.get().cloned().map_or(Failure::Fatal { reason }, Failure::Unsupported)
             }
             waited = stall(&raft, &health, limits) => {
@@ -113,12 +114,16 @@ pub(super) fn failure(
 }
 
 /// Returns when openraft has stopped because of an error.
-async fn fatal(raft: &Raft) -> String {
+async fn fatal(raft: &Raft, is_closing: &AtomicBool) -> String {
     let mut metrics = Watcher::of(raft);
     let mut now = metrics.now().running_state;
     loop {
         match now {
-            Err(Fatal::Stopped) => std::future::pending().await,
+            Err(Fatal::Stopped) if is_closing.load(Ordering::SeqCst) => {
+                std::future::pending().await
+            }
+            // openraft may find its worker gone before it gets the worker's error (`RaftCore::send_sm_command`).
+            Err(Fatal::Stopped) => return "its state machine has stopped".to_owned(),
             Err(fatal) => return fatal.to_string(),
             Ok(()) => {}
         }
@@ -175,6 +180,8 @@ async fn stall(raft: &Raft, health: &Health, limits: DiskLimits) -> Duration {
 #[cfg(test)]
 #[cfg(feature = "rocksdb")]
 mod tests {
+    use futures::FutureExt;
+
     use super::super::tests::three;
     use super::*;
 
@@ -189,6 +196,19 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_a_stop_without_a_shutdown_is_a_failure() {
+        let [first, second, third] = three(1000).await;
+        third.node.raft.shutdown().await.unwrap();
+        let found = tokio::time::timeout(Duration::from_secs(20), third.node.failed()).await;
+        assert!(matches!(found, Ok(Failure::Fatal { .. })), "{found:?}");
+        second.node.shutdown().await;
+        assert!(fatal(&second.node.raft, &second.node.is_closing).now_or_never().is_none());
+        for member in [first, second, third] {
+            member.stop().await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_leader_with_a_stalled_disk_transfers_the_leadership_and_then_fails() {
         let [first, second, third] = three(1000).await;
         let health = Arc::new(Health::default());
@@ -196,7 +216,8 @@ mod tests {
         let milliseconds = Duration::from_millis;
         let (check, slow) = (milliseconds(10), milliseconds(50));
         let limits = DiskLimits { check, slow, dead: milliseconds(5000) };
-        let stops = Stops { log: first.node.log.clone(), unsupported: Arc::default() };
+        let (unsupported, is_closing) = Default::default();
+        let stops = Stops { log: first.node.log.clone(), unsupported, is_closing };
         let (mut failure, task) = super::failure(&first.node.raft, health, stops, limits);
         first
             .until("another leader", |now| now.leader.as_ref().is_some_and(|to| to.node != 1))

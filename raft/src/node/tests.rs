@@ -2,6 +2,7 @@
 
 mod concurrent;
 mod diverged;
+mod engine;
 mod restored;
 
 use std::io::{self, Read};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::stream::{self, Stream, StreamExt};
 use openraft::RPCTypes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
@@ -28,8 +28,11 @@ const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// The result of one append of a stream.
-pub(super) type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
+/// The last entry that the follower has accepted, or why it has rejected the append.
+type Appended = openraft::raft::AppendResult<TypeConfig>;
+
+/// The result of one append.
+pub(super) type AppendResult = Result<Appended, RpcError>;
 
 /// A request that has no response yet.
 struct InFlight {
@@ -47,7 +50,7 @@ impl Link {
         &mut self,
         request: Request,
         base_timeout: Duration,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> AppendResult {
         let in_flight = InFlight::new(&request, base_timeout);
         let call = encode(request);
         let outcome = self.call(RPCTypes::AppendEntries, in_flight.timeout, call).await?;
@@ -55,38 +58,27 @@ impl Link {
     }
 
     /// Converts the response to `request`, and remembers what the follower has confirmed.
-    fn appended(
-        &self,
-        outcome: Outcome,
-        request: &InFlight,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    fn appended(&self, outcome: Outcome, request: &InFlight) -> AppendResult {
         let confirmed = self.network.confirmed();
         let leader = request.leader;
-        let response = match decode(outcome, request)? {
-            AppendEntriesResponse::HigherVote(vote) => {
-                AppendEntriesResponse::HigherVote(self.deposing(leader, vote))
+        let appended = match decode(outcome, request)? {
+            Err(AppendError::HigherVote(vote)) => {
+                Err(AppendError::HigherVote(self.deposing(leader, vote)))
             }
-            response => response,
-        };
-        let last = match &response {
-            AppendEntriesResponse::Success => request.last,
-            AppendEntriesResponse::PartialSuccess(matched) => *matched,
-            AppendEntriesResponse::Conflict => {
-                let missing = request.previous;
-                if missing.is_some_and(|entry| confirmed.miss(self.target, leader, entry)) {
-                    return Err(self.unreachable("it has lost entries that it had confirmed"));
-                }
-                None
+            Err(AppendError::Conflict { log_id, .. })
+                if confirmed.miss(self.target, leader, log_id) =>
+            {
+                return Err(self.unreachable("it has lost entries that it had confirmed"));
             }
-            AppendEntriesResponse::HigherVote(_) => None,
+            appended => appended,
         };
         if self.last_heartbeat.is_some() {
             self.network.heartbeat_answered(self.target);
         }
-        if let Some(last) = last {
+        if let Ok(Some(last)) = appended {
             confirmed.confirm(self.target, leader, last);
         }
-        Ok(response)
+        Ok(appended)
     }
 
     /// Sends appends one after the other, until one does not succeed completely.
@@ -125,18 +117,15 @@ fn encode(request: Request) -> Call {
     })
 }
 
-fn decode(
-    outcome: Outcome,
-    request: &InFlight,
-) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-    match outcome {
-        Outcome::Done(_) => Ok(AppendEntriesResponse::Success),
-        Outcome::Partial(partial) => {
-            Ok(AppendEntriesResponse::PartialSuccess(partial.matched.map(Into::into)))
+fn decode(outcome: Outcome, request: &InFlight) -> AppendResult {
+    match (outcome, request.previous) {
+        (Outcome::Done(_), _) => Ok(Ok(request.last)),
+        (Outcome::Partial(partial), _) => Ok(Ok(partial.matched.map(Into::into))),
+        // No entry can conflict with the beginning of the log. Without a hint, openraft searches for the last match.
+        (Outcome::Conflict(_), Some(log_id)) => {
+            Ok(Err(AppendError::Conflict { log_id, hint: None }))
         }
-        // No entry can conflict with the beginning of the log; openraft would panic.
-        Outcome::Conflict(_) if request.previous.is_some() => Ok(AppendEntriesResponse::Conflict),
-        Outcome::Vote(vote) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
+        (Outcome::Vote(vote), _) => Ok(Err(AppendError::HigherVote(vote.into()))),
         _ => Err(unexpected()),
     }
 }
@@ -249,8 +238,7 @@ impl<S: Stream<Item = Request> + Send + Unpin> AppendStream<'_, S> {
             self.connection = None;
         }
         let response = self.link.in_time(RPCTypes::AppendEntries, request.timeout, Ok(response))?;
-        let response = self.link.appended(self.link.outcome(response)?, request)?;
-        let appended = response.into_stream_result(request.previous, request.last);
+        let appended = self.link.appended(self.link.outcome(response)?, request)?;
         if !matches!(&appended, Ok(matched) if *matched == request.last) {
             self.state = Phase::Closed;
         }

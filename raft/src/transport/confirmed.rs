@@ -31,7 +31,9 @@ impl Confirmed {
     /// Records that the follower `node` has all entries up to `last`.
     pub(super) fn confirm(&self, node: u64, leader: LeaderId, last: LogId) {
         let mut followers = self.followers.lock();
-        match followers.get_mut(&node).filter(|known| known.leader == leader) {
+        match followers.get_mut(&node).filter(|known| known.leader >= leader) {
+            // openraft still reads the responses to the requests of an earlier term.
+            Some(known) if known.leader > leader => {}
             Some(known) => known.last = known.last.max(last),
             None => {
                 followers.insert(node, Follower { leader, last, has_lost: false });
@@ -92,5 +94,15 @@ mod tests {
         assert_eq!(confirmed.lost().now_or_never(), Some(vec![(2, leader(1))]));
         confirmed.forget(2);
         assert!(!confirmed.miss(2, leader(1), entry(5)));
+    }
+
+    #[test]
+    fn a_late_response_from_an_earlier_term_changes_nothing() {
+        let [old, new] = [1, 2].map(|term| LeaderId { term, node_id: 1 });
+        let confirmed = Confirmed::default();
+        confirmed.confirm(2, new, LogId::new(new, 6));
+        confirmed.confirm(2, old, LogId::new(old, 5));
+        assert!(confirmed.follows(2, new));
+        assert!(confirmed.miss(2, new, LogId::new(new, 6)));
     }
 }

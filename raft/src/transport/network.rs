@@ -12,8 +12,8 @@ use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::{Instant, timeout};
@@ -58,7 +58,7 @@ impl Link {
         let request = proto::VoteRequest {
             vote: Some(request.vote.into()),
             last: request.last_log_id.map(Into::into),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         };
         self.resume_election();
         let outcome = self.call(RPCTypes::Vote, option.soft_ttl(), call(request)).await;
@@ -162,7 +162,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> AppendResult {
         self.append(request, option.soft_ttl()).await
     }
 
@@ -175,7 +175,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         if self.skips_heartbeat() {
-            // An empty stream confirms nothing to openraft (`HeartbeatWorker::do_run`).
+            // An empty stream confirms nothing to openraft (`HeartbeatSend::call`).
             return future::ready(Ok(futures::stream::empty().boxed())).boxed();
         }
         future::ready(Ok(self.appends(input, option.hard_ttl()).boxed())).boxed()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
 use openraft::{LinearizerOption, ReadPolicy};
@@ -29,7 +29,7 @@ use crate::space::Space;
 use crate::wire::proto::Refusal;
 use crate::wire::proto::refusal::Reason;
 use crate::wire::proto::request::Call;
-use crate::wire::proto::response::{Conflict, Done, Outcome, Partial, Voted};
+use crate::wire::proto::response::{Conflict, Done, Outcome, Voted};
 use crate::wire::{self, proto, required};
 
 /// A snapshot transfer is aborted after this time without data.
@@ -119,9 +119,7 @@ impl Handler {
             Call::Append(append) => {
                 timeout(APPEND_TIMEOUT, self.append(append)).await.map_err(closed)?
             }
-            Call::Vote(request) => {
-                self.voted(self.raft.vote(vote_request(request)?).await.map_err(closed)?).await
-            }
+            Call::Vote(request) => self.vote(request).await,
             Call::PreVote(request) => {
                 self.voted(self.raft.pre_vote(vote_request(request)?).await.map_err(closed)?).await
             }
@@ -161,6 +159,19 @@ impl Handler {
         Excerpt::of(&self.log).await.map(Into::into).map_err(closed)
     }
 
+    async fn vote(&self, request: proto::VoteRequest) -> Result<Outcome, Refusal> {
+        let is_transfer = request.leadership_transfer;
+        let mut request = vote_request(request)?;
+        if is_transfer {
+            // openraft ignores the lease only for a transfer from the leader that this node follows, and the
+            // request does not name the leader. A late transfer may thus depose a newer leader of the same term.
+            // That is safe, because no read relies on a lease.
+            let own = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(closed)?;
+            request.leadership_transfer_from = Some(own);
+        }
+        self.voted(self.raft.vote(request).await.map_err(closed)?).await
+    }
+
     async fn voted(&self, reply: VoteResponse<TypeConfig>) -> Result<Outcome, Refusal> {
         let vote = Some(reply.vote.into());
         let last = reply.last_log_id.map(Into::into);
@@ -174,7 +185,7 @@ impl Handler {
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(limit);
         let linearizer = self.raft.get_read_linearizer(option).await;
         let linearizer = linearizer.map_err(|error| refusal(Reason::Unavailable, error))?;
-        let id = linearizer.read_log_id().log_id();
+        let id = *linearizer.read_log_id().log_id();
         if from != 0 && !self.network.confirmed().follows(from, id.leader_id) {
             return Err(refusal(Reason::Unavailable, "the member has confirmed no entry yet"));
         }
@@ -197,7 +208,7 @@ impl Handler {
             );
         }
         match self.raft.append_entries(heartbeat(vote)).await.map_err(closed)? {
-            AppendEntriesResponse::HigherVote(vote) => Ok(Outcome::Vote(vote.into())),
+            Err(AppendError::HigherVote(vote)) => Ok(Outcome::Vote(vote.into())),
             _ => Ok(Outcome::Done(Done {})),
         }
     }
@@ -209,15 +220,12 @@ impl Handler {
             return Err(refusal(Reason::Unavailable, "the disk of the log is full"));
         }
         Ok(match self.raft.append_entries(request).await.map_err(closed)? {
-            AppendEntriesResponse::Success => {
+            Ok(_) => {
                 self.vote_delay.end();
                 Outcome::Done(Done {})
             }
-            AppendEntriesResponse::PartialSuccess(matched) => {
-                Outcome::Partial(Partial { matched: matched.map(Into::into) })
-            }
-            AppendEntriesResponse::Conflict => Outcome::Conflict(Conflict {}),
-            AppendEntriesResponse::HigherVote(vote) => Outcome::Vote(vote.into()),
+            Err(AppendError::Conflict { .. }) => Outcome::Conflict(Conflict {}),
+            Err(AppendError::HigherVote(vote)) => Outcome::Vote(vote.into()),
         })
     }
 
@@ -333,9 +341,7 @@ fn vote_request(request: proto::VoteRequest) -> Result<VoteRequest<TypeConfig>, 
     if vote.committed || !is_valid_vote(&vote) || !last.as_ref().is_none_or(is_valid_id) {
         return Err(invalid("vote"));
     }
-    let mut decoded = VoteRequest::new(vote, last);
-    decoded.leadership_transfer = request.leadership_transfer;
-    Ok(decoded)
+    Ok(VoteRequest::new(vote, last))
 }
 
 fn append_request(request: proto::Append) -> Result<AppendEntriesRequest<TypeConfig>, Refusal> {

@@ -15,7 +15,7 @@ use super::connection::{Connection, MAGIC};
 use crate::RaftNode;
 use crate::identity::Identity;
 use crate::machine::{SnapshotWriter, StateMachine};
-use crate::options::Options;
+use crate::options::{Options, Timing};
 use crate::wire::proto::request::Call;
 use crate::wire::proto::response::Outcome;
 use crate::wire::proto::{self, Append, LogId, Request, Snapshot, Vote};
@@ -54,6 +54,8 @@ impl Target {
         let address = listener.local_addr().unwrap().to_string();
         let mut options = Options::new(dir.path(), &address);
         options.snapshot_size_max = 1000;
+        // A lease outlasts every test.
+        options.timing = Timing { election_max_ms: 3_600_000, ..options.timing };
         let identity = Identity::first(CLUSTER, 2);
         let node = RaftNode::join(options, identity, Nothing).await.unwrap();
         let transport = node.transport();
@@ -145,6 +147,23 @@ async fn invalid_requests_are_rejected() {
     let half = Append { entries: vec![half], ..append() };
     target.append(half, expect!["Invalid: field payload is missing"]).await;
     target.stop().await;
+}
+
+#[tokio::test]
+async fn only_a_transfer_gets_a_vote_during_the_lease() {
+    let target = Target::start().await;
+    let mut connection = target.connection().await;
+    connection.send(&request(Call::Append(append()))).await.unwrap();
+    connection.response().await.unwrap();
+    for leadership_transfer in [false, true] {
+        let vote = Some(Vote { term: 2, node: 3, committed: false });
+        let call = Call::Vote(proto::VoteRequest { vote, last: None, leadership_transfer });
+        connection.send(&request(call)).await.unwrap();
+        let outcome = connection.response().await.unwrap().outcome;
+        let Some(Outcome::Voted(voted)) = outcome else { panic!("{outcome:?}") };
+        assert_eq!(voted.granted, leadership_transfer);
+    }
+    target.node.shutdown().await;
 }
 
 /// Whether the server closes a connection after receiving `bytes`.

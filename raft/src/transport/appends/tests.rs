@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::pending;
 use openraft::network::RPCOption;
+use openraft::raft::VoteRequest;
 use openraft::{RaftNetworkV2, Snapshot};
 use proto::response::{Done, Partial};
 use tokio::io::AsyncReadExt;
@@ -148,10 +149,10 @@ async fn entries_wait_for_the_previous_response_and_a_commit_index_for_entries()
         respond(&mut connection, Outcome::Done(Done {})).await;
     };
     let (result, ()) = tokio::join!(link.append(request(7, 7, 7), BASE_TIMEOUT), reuse(connection));
-    assert!(matches!(result, Ok(AppendEntriesResponse::Success)), "{result:?}");
+    assert_eq!(result.unwrap(), Ok(Some(id(7))));
     let results = async { reuse(accept(&mut accepted).await).await };
     let (result, ()) = tokio::join!(link.append(request(7, 7, 7), BASE_TIMEOUT), results);
-    assert!(matches!(result, Ok(AppendEntriesResponse::Success)), "{result:?}");
+    assert_eq!(result.unwrap(), Ok(Some(id(7))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,7 +205,7 @@ async fn a_forgotten_vote_for_the_leader_itself_deposes_it() {
         connection
     };
     let (result, _connection) = tokio::join!(link.append(request(4, 5, 0), BASE_TIMEOUT), follower);
-    let Ok(AppendEntriesResponse::HigherVote(vote)) = result else { panic!("{result:?}") };
+    let Ok(Err(AppendError::HigherVote(vote))) = result else { panic!("{result:?}") };
     assert_eq!(vote, Vote::new(10, 2));
 }
 
@@ -228,9 +229,26 @@ async fn the_answer_to_a_snapshot_deposes_it_too() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_vote_request_says_whether_it_is_for_a_transfer() {
+    for from in [None, Some(Vote::new_committed(1, 3))] {
+        let Pair { mut link, mut accepted, .. } = Pair::new();
+        let request = VoteRequest {
+            vote: Vote::new(2, 1),
+            last_log_id: None,
+            leadership_transfer_from: from,
+        };
+        let voter = async { accept(&mut accepted).await.receive::<proto::Request>().await };
+        let asked = RaftNetworkV2::vote(&mut link, request, RPCOption::new(BASE_TIMEOUT));
+        let call = tokio::join!(asked, voter).1.unwrap().unwrap().call;
+        let Some(Call::Vote(sent)) = call else { panic!("{call:?}") };
+        assert_eq!(sent.leadership_transfer, from.is_some());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_or_idle_connection_is_not_reused() {
     let Pair { mut link, mut accepted, .. } = Pair::new();
-    // openraft may drop a stream at any time, here while a response is pending.
+    // openraft may drop a stream while a response is pending.
     let request_in_flight = async {
         let mut results = Box::pin(link.appends(stream::iter([request(0, 1, 0)]), BASE_TIMEOUT));
         let early = tokio::time::timeout(BASE_TIMEOUT / 2, results.next()).await;
@@ -255,8 +273,10 @@ async fn a_cancelled_or_idle_connection_is_not_reused() {
         };
         let (result, used) = tokio::join!(link.append(request(4, 5, 0), BASE_TIMEOUT), follower);
         match (&outcome, result.unwrap()) {
-            (Outcome::Conflict(_), AppendEntriesResponse::Conflict) => {}
-            (Outcome::Vote(_), AppendEntriesResponse::HigherVote(vote)) => {
+            (Outcome::Conflict(_), Err(AppendError::Conflict { log_id, .. })) => {
+                assert_eq!(log_id, id(4))
+            }
+            (Outcome::Vote(_), Err(AppendError::HigherVote(vote))) => {
                 assert_eq!(vote, Vote::new(9, 2));
             }
             other => panic!("{other:?}"),
@@ -270,7 +290,7 @@ async fn a_cancelled_or_idle_connection_is_not_reused() {
         respond(&mut connection, Outcome::Done(Done {})).await;
     };
     let (result, ()) = tokio::join!(link.append(request(4, 5, 0), BASE_TIMEOUT), follower);
-    assert!(matches!(result, Ok(AppendEntriesResponse::Success)), "{result:?}");
+    assert_eq!(result.unwrap(), Ok(Some(id(5))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -285,7 +305,7 @@ async fn a_slow_connection_attempt_serves_the_next_request() {
         respond(&mut connection, Outcome::Done(Done {})).await;
     };
     let (result, ()) = tokio::join!(link.append(request(4, 4, 4), BASE_TIMEOUT), follower);
-    assert!(matches!(result, Ok(AppendEntriesResponse::Success)), "{result:?}");
+    assert_eq!(result.unwrap(), Ok(Some(id(4))));
 }
 
 #[tokio::test(start_paused = true)]
