@@ -325,7 +325,11 @@ impl Volume {
         request: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Request,
     ) -> Result<T, Error> {
         let (reply, answer) = oneshot::channel();
-        self.requests.send(request(reply)).await.map_err(|_| Error::Closed)?;
+        if self.requests.send(request(reply)).await.is_err() {
+            // A bug is the only thing that ends the writer before the volume is closed.
+            let error = self.status.unanswered();
+            return Err(if let Error::Bug { .. } = error { error } else { Error::Closed });
+        }
         answer.await.unwrap_or_else(|_| Err(self.status.unanswered()))
     }
 }
