@@ -60,11 +60,13 @@ test: build
 	tests/scripts/nextest run $(if $(HAS_ROOT),--run-ignored all)
 	@$(if $(HAS_ROOT),tests/scripts/hosts,echo "INCOMPLETE: the tests that are 'ignored, needs root' were not run; run 'make test' as root" >&2)
 
-# Compiles incrementally, without optimisation and with debug assertions. TESTS selects some tests by name.
+# Compiles incrementally, without optimisation and with debug assertions. TESTS selects some tests by name, and ALL=1 adds the slow ones.
+unit: FEWER_CASES = $(if $(TESTS)$(ALL),,TORUS_TEST_SEEDS=$${TORUS_TEST_SEEDS:-6} PROPTEST_CASES=$${PROPTEST_CASES:-24})
 unit:
 	@tests/setup build
 	@test -f '$(CRATE)/Cargo.toml' -a -n '$(CRATE)' || { echo "name the folder of a crate, as in 'make unit CRATE=volume'" >&2; exit 2; }
-	@tests/scripts/nextest --dev run --manifest-path $(CRATE)/Cargo.toml --lib --status-level slow $(addprefix --features ,$(FEATURES)) $(TESTS)
+	@$(FEWER_CASES) tests/scripts/nextest --dev run --manifest-path $(CRATE)/Cargo.toml --lib --status-level slow $(addprefix --features ,$(FEATURES)) \
+		$(if $(TESTS)$(ALL),$(TESTS),--profile unit)
 
 check: lint
 	tests/scripts/nextest run --lib --bins

@@ -8,6 +8,9 @@ use torus_metadata_core::Head;
 use super::Writer;
 use crate::snapshot_position::{KeptLog, is_before};
 
+/// How much of the map's memory is checked for each record, on average.
+const MAP_BYTES_PER_RECORD: usize = 4096;
+
 impl Writer {
     /// Runs after every event.
     pub(super) fn check(&self) {
@@ -20,7 +23,11 @@ impl Writer {
         assert!(log.is_sealed_before(position.block), "the head has passed an unsealed block");
         if torus_base::is_checking!() {
             log.check(self.windows.end());
-            self.cx.map.check();
+            // A pass over a large map after each event would take quadratic time.
+            let stride = 1 + self.cx.map.memory() / MAP_BYTES_PER_RECORD;
+            if log.sequence().is_multiple_of(stride as u64) {
+                self.cx.map.check();
+            }
         }
     }
 

@@ -38,7 +38,8 @@ const FREQUENT: &[CommandKind] = &[
 
 #[test]
 fn random_commands_keep_the_invariants() {
-    let seeds = std::env::var("TORUS_TEST_SEEDS").map_or(40, |count| count.parse().unwrap());
+    // With fewer seeds, some commands never succeed.
+    let seeds = std::env::var("TORUS_TEST_SEEDS").map_or(0, |count| count.parse().unwrap()).max(40);
     let succeeded: BTreeSet<_> = (0..seeds).flat_map(run).collect();
     let never: Vec<_> = CommandKind::VARIANTS.iter().filter(|it| !succeeded.contains(it)).collect();
     assert!(never.is_empty(), "these commands were always refused: {never:?}");
