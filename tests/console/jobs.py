@@ -9,9 +9,8 @@ from typing import Any
 
 import scene
 from browser import DESKTOP, PHONE, Console, console
-from playwright.sync_api import expect
-
 from lab import Lab, lab, wait_for
+from playwright.sync_api import expect
 
 PICTURES = Path(sys.argv[1]) if len(sys.argv) > 1 else None
 MINUTES = int(sys.argv[2]) if len(sys.argv) > 2 else 0

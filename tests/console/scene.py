@@ -3,7 +3,6 @@
 from pathlib import Path
 
 from browser import DESKTOP, PHONE, Console
-
 from lab import Lab
 
 NBD = 10809

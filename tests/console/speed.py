@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from browser import Console, console
-
 from lab import lab
 
 RUNS = 5
