@@ -19,7 +19,6 @@ mod error;
 mod identity;
 mod log;
 mod machine;
-mod member;
 mod metrics;
 mod node;
 mod options;
@@ -42,7 +41,7 @@ pub use log::Peeked;
 #[cfg(feature = "rocksdb")]
 pub use log::RocksStorage;
 pub use machine::{Response, SnapshotWriter, StateMachine, Unsupported};
-pub use member::{Member, Role};
+pub use torus_base::{Member, Role};
 pub use node::{Position, RaftNode, RecoveredState};
 pub use options::{Options, Timing};
 #[cfg(feature = "planted")]

@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::io::{Read, Result, Write};
 
-use crate::member::Member;
+use torus_base::Member;
 
 /// Writes a captured state, on a thread that may block.
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> Result<()> + Send>;

@@ -7,7 +7,7 @@ use openraft::Instant;
 
 use crate::config::{Membership, Metrics};
 use crate::error::Leader;
-use crate::member::{Member, Role};
+use torus_base::{Member, Role};
 
 /// The group as one node sees it. Another node may see it differently.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -533,6 +533,12 @@ pub struct GroupMember {
     pub votes: bool,
 }
 
+impl From<torus_base::Member> for GroupMember {
+    fn from(torus_base::Member { node, address, role, .. }: torus_base::Member) -> Self {
+        Self { node: NodeId(node), address, votes: role == torus_base::Role::Voter }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -197,7 +197,7 @@ impl Admin {
             voters_max: machine.state.group().voters_max,
             revision: machine.state.revision(),
             sessions: machine.state.sessions().count() as u64,
-            members: status.members.into_iter().map(super::machine::group_member).collect(),
+            members: status.members.into_iter().map(Into::into).collect(),
             leader: status.leader.map(|leader| NodeId(leader.node)),
             matched,
             // Raft uses new voters at once. Until that is committed, the next leader may still need the former ones.

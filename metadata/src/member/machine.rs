@@ -4,11 +4,11 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use torus_base::chain;
-use torus_raft::{Role, SnapshotWriter, StateMachine, Unsupported};
+use torus_raft::{SnapshotWriter, StateMachine, Unsupported};
 
 use crate::machine::Proposal;
 use crate::machine::image::Image;
-use crate::model::{FeatureLevel, GroupMember, NodeId};
+use crate::model::{FeatureLevel, GroupMember};
 use crate::replica::Replica;
 
 /// Applies the log to the replica, from which the rest of the member reads.
@@ -36,7 +36,7 @@ impl StateMachine for Applier {
     }
 
     fn set_members(&mut self, members: &[torus_raft::Member], joint: bool) {
-        let members = members.iter().cloned().map(group_member).collect();
+        let members = members.iter().cloned().map(GroupMember::from).collect();
         self.replica.update(|machine| machine.set_members(members, joint));
     }
 
@@ -60,9 +60,4 @@ impl StateMachine for Applier {
         self.replica.update(|machine| *machine = restored);
         Ok(())
     }
-}
-
-pub(super) fn group_member(member: torus_raft::Member) -> GroupMember {
-    let torus_raft::Member { node, address, role, .. } = member;
-    GroupMember { node: NodeId(node), address, votes: role == Role::Voter }
 }

@@ -21,7 +21,7 @@ use super::RaftNode;
 use crate::error::{Error, MemberError, WriteError};
 use crate::identity::Identity;
 use crate::machine::{SnapshotWriter, StateMachine, Unsupported};
-use crate::member::Role;
+use crate::Role;
 use crate::options::{Options, Timing, engine};
 use crate::status::Status;
 

@@ -1,4 +1,4 @@
-//! The members of a group, as the status and the state machine see them.
+//! The members of a Raft group. They are here because `raft` and `metadata/core` both need them, and neither uses the other.
 
 /// One member of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
