@@ -26,7 +26,9 @@ mod privilege;
 mod query;
 mod records;
 pub mod refusal;
+mod request;
 mod settings;
+mod snapshot;
 mod timeline;
 mod volume;
 
@@ -71,11 +73,12 @@ pub use self::privilege::Privilege;
 pub use self::query::{Answer, Query, VolumeList};
 pub use self::records::{Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::refusal::{Reason, ReasonKind, Refusal};
+pub use self::request::{Step, Task, WriterAnswer, WriterRequest};
 pub use self::settings::{Provision, VolumeDefaults, VolumeSetting};
+pub use self::snapshot::{Parent, Snapshot};
 pub use self::timeline::{Span, SpanLog};
 pub use self::volume::{
-    ContentVersion, Lock, Parent, ProtectedKey, Retired, Snapshot, Step, Task, Tenancy, Trashed,
-    Volume, Window, WriterAnswer, WriterRequest,
+    ContentVersion, Lock, ProtectedKey, Retired, Tenancy, Trashed, Volume, Window,
 };
 
 /// The longest name of a volume or a snapshot.
