@@ -49,7 +49,7 @@ impl State {
     }
 
     /// Checks the state by itself.
-    fn check(&self) {
+    pub(super) fn check(&self) {
         let names = self.volumes.values().map(|volume| (volume.name.clone(), volume.id));
         assert_eq!(self.names, names.collect::<BTreeMap<_, _>>(), "the index of names");
         assert_eq!(self.names.len(), self.volumes.len(), "names are unique");

@@ -57,6 +57,7 @@ impl State {
         // No events are needed: whoever watched the former group has to list everything again.
         let ended = self.expire_sessions(&sessions);
         assert!(ended.is_ok(), "the end of sessions is never refused");
+        self.drop_retired(&mut Vec::new());
         self.revision = Revision(REVISIONS.advance(self.revision.0, seconds));
         for volume in self.volumes.values_mut().chain(self.trash.values_mut()) {
             let running = volume.compaction.running.take().map(|id| INodeIndex(id.0 - 1));
@@ -95,6 +96,9 @@ impl State {
         self.tables.remove(&Table::Series);
         self.tables.remove(&Table::Requests);
         self.generation = self.generation.max(1) + 1;
+        if torus_base::is_checking!() {
+            self.check();
+        }
     }
 
     /// Treats the IDs that former generations may have assigned as those of deleted volumes.

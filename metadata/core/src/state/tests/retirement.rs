@@ -2,6 +2,7 @@
 
 use expect_test::expect;
 
+use super::script::parse;
 use super::snapshots::WRITTEN;
 use super::{check_on, prepared};
 use crate::model::FeatureLevel;
@@ -141,4 +142,13 @@ fn an_evicted_writer_cannot_go_on() {
             lock 1 3: r9 epoch 3 +volume 1
         "#]],
     );
+}
+
+#[test]
+fn a_restore_of_the_metadata_drops_what_only_sessions_have_kept() {
+    let mut state = state("snapshot 1 1 a\npin 1 1 3");
+    state.apply(parse("retire@ 1 1")).0.unwrap();
+    assert_eq!(state.volume_named("v").unwrap().snapshots.len(), 1);
+    state.begin_generation(0);
+    assert_eq!(state.volume_named("v").unwrap().snapshots, []);
 }
