@@ -2,7 +2,7 @@
 //!
 //! A member must stop when the log contains an entry that it does not know, and stops again at
 //! every start. So the leader writes commands of a later level to the log only when every member
-//! supports it. Every new command needs a new level. The leader raises the level of the state once
+//! supports it. A new command needs an unreleased level. The leader raises the level of the state once
 //! all members do, and from then on rejects new members with a lower one. The level never falls.
 //!
 //! | level | what it adds                                                           |

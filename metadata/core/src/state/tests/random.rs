@@ -38,11 +38,44 @@ const FREQUENT: &[CommandKind] = &[
 
 #[test]
 fn random_commands_keep_the_invariants() {
-    // With fewer seeds, some commands never succeed.
-    let seeds = std::env::var("TORUS_TEST_SEEDS").map_or(0, |count| count.parse().unwrap()).max(40);
-    let succeeded: BTreeSet<_> = (0..seeds).flat_map(run).collect();
-    let never: Vec<_> = CommandKind::VARIANTS.iter().filter(|it| !succeeded.contains(it)).collect();
-    assert!(never.is_empty(), "these commands were always refused: {never:?}");
+    let seeds = std::env::var("TORUS_TEST_SEEDS").map_or(40, |count| count.parse().unwrap());
+    let mut refused: BTreeSet<_> = CommandKind::VARIANTS.iter().copied().collect();
+    // Some commands succeed only in rare states, so this goes on until all have.
+    for seed in 0..seeds + 500 {
+        if seed >= seeds && refused.is_empty() {
+            return;
+        }
+        refused = &refused - &run(seed);
+    }
+    assert!(refused.is_empty(), "these commands were always refused: {refused:?}");
+}
+
+/// An older member stops at a command that it does not know, and misreads one that has the number of another.
+#[test]
+fn new_commands_have_a_new_number_and_an_unreleased_level() {
+    // Those of the last release.
+    const LEVEL: FeatureLevel = FeatureLevel(10);
+    const HIGHEST_NUMBER: u32 = 107;
+    const COMMANDS: usize = 92;
+    let releases = include_str!("../../../../../packaging/released.txt");
+    let last = releases.lines().find(|line| !line.starts_with('#')).unwrap();
+    assert_eq!(last.split(' ').nth(1), Some(&*LEVEL.0.to_string()), "update the constants above");
+
+    let state = State::default();
+    let mut random = StdRng::seed_from_u64(0);
+    let mut released = 0;
+    for kind in CommandKind::VARIANTS.iter().copied() {
+        let command = Generator::new(&state, &mut random, kind).command(kind);
+        let encoded = minicbor::to_vec(&command).unwrap();
+        let mut decoder = minicbor::Decoder::new(&encoded);
+        decoder.array().unwrap();
+        if decoder.u32().unwrap() <= HIGHEST_NUMBER {
+            released += 1;
+        } else {
+            assert!(command.level() > LEVEL, "{kind:?} is new, but its level is released");
+        }
+    }
+    assert_eq!(released, COMMANDS, "a new command fills a gap, or an old one is gone");
 }
 
 /// Returns the kinds of the commands that have succeeded.
