@@ -41,7 +41,6 @@ pub use log::Peeked;
 #[cfg(feature = "rocksdb")]
 pub use log::RocksStorage;
 pub use machine::{Response, SnapshotWriter, StateMachine, Unsupported};
-pub use torus_base::{Member, Role};
 pub use node::{Position, RaftNode, RecoveredState};
 pub use options::{Options, Timing};
 #[cfg(feature = "planted")]
@@ -49,5 +48,6 @@ pub use planted::IGNORES_FORKS;
 pub use roster::Roster;
 pub use status::{Leadership, Status};
 pub use storage::{Change, DiskLatency, Entries, Records, Storage};
+pub use torus_base::{Member, Role};
 pub use torus_dial::{MEMBER, PeekedStream};
 pub use transport::{Transport, demux};

@@ -28,8 +28,7 @@ pub(super) async fn announce(core: Arc<Core>, node: Arc<RaftNode>) {
     let own = &core.options.address;
     let is_outdated = || {
         let applied = core.replica.read().state.group().members.clone();
-        let mut known =
-            node.status().members.into_iter().map(Into::into).chain(applied);
+        let mut known = node.status().members.into_iter().map(Into::into).chain(applied);
         known.any(|member| member.node == id && member.address != *own)
     };
     let tell = async |other: String| {

@@ -18,10 +18,10 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 
 use super::RaftNode;
+use crate::Role;
 use crate::error::{Error, MemberError, WriteError};
 use crate::identity::Identity;
 use crate::machine::{SnapshotWriter, StateMachine, Unsupported};
-use crate::Role;
 use crate::options::{Options, Timing, engine};
 use crate::status::Status;
 

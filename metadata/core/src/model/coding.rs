@@ -113,17 +113,21 @@ impl Candidates {
     /// Whether blocks with all their pieces in place can be read without any one of the largest zones.
     pub fn survive_zone(&self) -> bool {
         // A host whose disks name two zones makes the zones look more than they are, so try a placement too.
-        let places = self.places(|_| 0..self.members.len());
-        let used = self.sizes(|member| places.contains(&Some(member.peer)).then_some(member.zone));
+        let used = self.pieces_in(|member| member.zone);
         self.suffice(|member| (!member.is_away).then_some(member.zone))
             && used.into_values().all(|pieces| pieces <= self.code.parity())
     }
 
     /// How many pieces of a block have a place, and the most of them that one host has.
     pub fn load(&self) -> (usize, usize) {
-        let places = self.places(|_| 0..self.members.len());
-        let used = self.sizes(|member| places.contains(&Some(member.peer)).then_some(member.host));
+        let used = self.pieces_in(|member| member.host);
         (used.values().sum(), used.into_values().max().unwrap_or(1))
+    }
+
+    /// The number of pieces in each domain, in a trial placement.
+    fn pieces_in(&self, domain: fn(&Candidate) -> usize) -> BTreeMap<usize, usize> {
+        let places = self.places(|_| 0..self.members.len());
+        self.sizes(|member| places.contains(&Some(member.peer)).then(|| domain(member)))
     }
 
     /// Bytes of blocks whose pieces fit into the `rooms` of the members. Hosts get equally many pieces of a block, or one more.
