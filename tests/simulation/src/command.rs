@@ -122,10 +122,11 @@ impl<M: PlantedBug> Simulation<M> {
             return false;
         };
         println!(
-            "{name:>3}: found after {} seeds ({:.1} s), by seed {}: {}",
+            "{name:>3}: found after {} seeds ({:.1} s), by seed {} in {} events: {}",
             report.seed + 1 - arguments.from,
             batch.elapsed.as_secs_f64(),
             report.seed,
+            report.events,
             report.violation.as_deref().unwrap_or_default()
         );
         true
