@@ -48,7 +48,7 @@ pub struct WrongKey;
 /// Creates a random key for a new volume, and protects it with `secret`.
 ///
 /// # Errors
-/// If the operating system has no random numbers.
+/// As for [`protect`].
 pub fn new_key(secret: &[u8], cost: KeyCost) -> Result<ProtectedKey, WrongKey> {
     let mut key = [0; KEY_BYTES];
     rand::fill(&mut key)?;
@@ -70,7 +70,7 @@ pub fn change_secret(
 /// Protects the bytes of a key with a secret.
 ///
 /// # Errors
-/// If the operating system has no random numbers.
+/// If Argon2 does not allow the cost. Random numbers do not fail: `RAND_bytes` of AWS-LC aborts instead.
 pub fn protect(
     key: &[u8; KEY_BYTES],
     secret: &[u8],

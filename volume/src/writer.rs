@@ -252,7 +252,6 @@ impl Writer {
                 Some(event) = self.cx.operations.next() => self.step(event),
                 count = requests.recv_many(&mut batch, 128), if has_handles => {
                     has_handles = count > 0;
-                    self.cx.note_requests();
                     batch.drain(..).for_each(|request| self.step(Event::Request(request)));
                     if !has_handles && self.closer.is_none() {
                         self.close(oneshot::channel().0);
@@ -261,7 +260,7 @@ impl Writer {
             }
             self.pump();
             let is_over =
-                !self.phase.takes_changes() || (self.phase.is_closing() && self.is_idle());
+                !self.phase.takes_changes() || (self.phase.is_closing() && self.is_drained());
             if let Some(closer) = self.closer.take_if(|_| is_over) {
                 self.count_space();
                 return closer;
@@ -304,7 +303,7 @@ impl Writer {
     }
 
     /// Whether everything is stored and nothing is in progress.
-    fn is_idle(&self) -> bool {
+    fn is_drained(&self) -> bool {
         let is_running = |kind| self.cx.operations.is_running(kind);
         self.buffer.writes().is_empty()
             && !self.admission.is_waiting()

@@ -211,7 +211,7 @@ impl Checkpoints {
         self.waits_for_branches
     }
 
-    /// Asks for a checkpoint as soon as there is anything to store.
+    /// Asks for a checkpoint as soon as there is anything to store. If there is nothing now, the next write causes one.
     pub(super) fn make_due(&mut self) {
         self.is_due = true;
     }

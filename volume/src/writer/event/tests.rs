@@ -16,7 +16,7 @@ use crate::open::{lock, start_generation};
 use crate::session::open_session;
 use crate::status::Status;
 use crate::volume::tests::World;
-use crate::writer::{Phase, Start};
+use crate::writer::{Phase, Start, TICK};
 
 async fn writer(services: Services, metadata: Volume) -> Writer {
     let options = World::options();
@@ -44,8 +44,8 @@ async fn writer(services: Services, metadata: Volume) -> Writer {
     Writer::new(cluster, &options, start, pending())
 }
 
-/// The steps are `write`, `flush`, the name of an event that is ready, and `lost` or `fenced` for the failure of an
-/// append. Shows after each which requests are answered, and which events are ready.
+/// The steps are `write`, `flush`, `5min` of ticks, the name of an event that is ready, and `lost` or `fenced` for the
+/// failure of an append. Shows after each which requests are answered, and which events are ready.
 #[track_caller]
 fn check(script: &str, expected: Expect) {
     let mut world = World::new(3, 2);
@@ -68,7 +68,7 @@ fn check(script: &str, expected: Expect) {
                 Event::Appended(sent, Err(error))
             };
             let data = Bytes::from_static(&[1; 4096]);
-            writer.step(match step {
+            let event = match step {
                 "write" => Event::Request(Request::Write {
                     offset: 0,
                     data: data.into(),
@@ -80,8 +80,16 @@ fn check(script: &str, expected: Expect) {
                     failed: vec![PeerId::decode(1_u128.to_be_bytes())],
                 }),
                 "fenced" => fail(ReplicationError::Fenced { newest: Epoch(9) }),
+                "5min" => {
+                    for _ in 1..300 / TICK.as_secs() {
+                        writer.step(Event::Tick);
+                    }
+                    tokio::time::sleep(Duration::from_secs(300)).await;
+                    Event::Tick
+                }
                 name => take(name),
-            });
+            };
+            writer.step(event);
             writer.pump();
             while let Ok(event) = timeout(Duration::from_secs(1), writer.cx.operations.next()).await
             {
@@ -141,5 +149,20 @@ fn a_fenced_writer_acknowledges_nothing() {
         fenced: flush failed [LingerOver]
         write: write failed [LingerOver]
     "]],
+    );
+}
+
+#[test]
+fn an_idle_writer_takes_a_checkpoint_after_ten_minutes() {
+    check(
+        "write LingerOver Appended 5min 5min Sealed",
+        expect![[r#"
+        write: write done [LingerOver]
+        LingerOver: [Appended]
+        Appended: []
+        5min: [FormatRaised Appended]
+        5min: [FormatRaised Appended Sealed Appended]
+        Sealed: [FormatRaised Appended Appended CheckpointStored]
+    "#]],
     );
 }
