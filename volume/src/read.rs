@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use torus_blockstore::{ByteRange, PeerId, PoolError};
 use torus_metadata_core::VolumeFormat;
 
@@ -112,8 +112,7 @@ impl Located {
     pub(crate) async fn pages(self) -> Result<Vec<Content>, Error> {
         match self {
             Self::Loaded(pages) => Ok(pages),
-            // Boxed, so that other reads do not pay for the size of this future.
-            Self::Stored(pieces, cluster, _until_read) => Box::pin(fetch(&cluster, pieces)).await,
+            Self::Stored(pieces, cluster, _until_read) => boxed_fetch(&cluster, pieces).await,
         }
     }
 }
@@ -354,6 +353,15 @@ pub(crate) async fn read_runs(
         }
     }
     Ok(parts)
+}
+
+/// Other reads do not pay for the size of this future, and it is compiled here, not in each crate that reads.
+#[inline(never)]
+fn boxed_fetch(
+    cluster: &Cluster,
+    pieces: Vec<Piece>,
+) -> BoxFuture<'_, Result<Vec<Content>, Error>> {
+    Box::pin(fetch(cluster, pieces))
 }
 
 /// Fetches all pieces; their content in order.
