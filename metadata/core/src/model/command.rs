@@ -486,9 +486,6 @@ pub enum Command {
     /// Says that the recovery with this epoch ends the log at a damaged record.
     #[n(99)]
     ReportCutLog(#[n(0)] VolumeId, #[n(1)] Epoch),
-    /// Lets recoveries end the log where the peers that answer have it, although that end is in doubt. Records the loss.
-    #[n(120)]
-    CutLog(#[n(0)] VolumeId),
     /// Makes all data of a volume cold that its head has, whatever its age.
     #[n(100)]
     CoolNow(#[n(0)] VolumeId),
@@ -532,4 +529,7 @@ pub enum Command {
         #[n(2)] result: Result<u64, String>,
         #[n(3)] now: u64,
     },
+    /// Lets recoveries end the log where the peers that answer have it, although that end is in doubt. Records the loss.
+    #[n(120)]
+    CutLog(#[n(0)] VolumeId),
 }

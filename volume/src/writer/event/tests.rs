@@ -44,7 +44,7 @@ async fn writer(services: Services, metadata: Volume) -> Writer {
     Writer::new(cluster, &options, start, pending())
 }
 
-/// The steps are `write`, `flush`, `5min` of ticks, the name of an event that is ready, and `lost` or `fenced` for the
+/// The steps are `write` of a new page, `flush`, `5min` of ticks, the name of an event that is ready, and `lost` or `fenced` for the
 /// failure of an append. Shows after each which requests are answered, and which events are ready.
 #[track_caller]
 fn check(script: &str, expected: Expect) {
@@ -55,7 +55,7 @@ fn check(script: &str, expected: Expect) {
         let _followed = services.view.follow(metadata.id).await.unwrap();
         let mut writer = writer(services, metadata).await;
         let (mut ready, mut waiting): (Vec<Event>, Vec<_>) = Default::default();
-        for step in script.split(' ') {
+        for (page, step) in (0..).zip(script.split(' ')) {
             let mut reply = || {
                 let (reply, answer) = oneshot::channel();
                 waiting.push((step, answer));
@@ -70,7 +70,7 @@ fn check(script: &str, expected: Expect) {
             let data = Bytes::from_static(&[1; 4096]);
             let event = match step {
                 "write" => Event::Request(Request::Write {
-                    offset: 0,
+                    offset: page * 4096,
                     data: data.into(),
                     fua: false,
                     reply: reply(),

@@ -53,10 +53,10 @@ fn random_commands_keep_the_invariants() {
 /// An older member stops at a command that it does not know, and misreads one that has the number of another.
 #[test]
 fn new_commands_have_a_new_number_and_an_unreleased_level() {
-    // Those of the last release.
+    // The last release has this level and so many commands.
     const LEVEL: FeatureLevel = FeatureLevel(10);
-    const HIGHEST_NUMBER: u32 = 107;
     const COMMANDS: usize = 92;
+    const FIRST_NEW_NUMBER: u32 = 120;
     let releases = include_str!("../../../../../packaging/released.txt");
     let last = releases.lines().find(|line| !line.starts_with('#')).unwrap();
     assert_eq!(last.split(' ').nth(1), Some(&*LEVEL.0.to_string()), "update the constants above");
@@ -69,7 +69,7 @@ fn new_commands_have_a_new_number_and_an_unreleased_level() {
         let encoded = minicbor::to_vec(&command).unwrap();
         let mut decoder = minicbor::Decoder::new(&encoded);
         decoder.array().unwrap();
-        if decoder.u32().unwrap() <= HIGHEST_NUMBER {
+        if decoder.u32().unwrap() < FIRST_NEW_NUMBER {
             released += 1;
         } else {
             assert!(command.level() > LEVEL, "{kind:?} is new, but its level is released");
