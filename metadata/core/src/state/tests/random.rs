@@ -66,7 +66,7 @@ fn new_commands_have_a_new_number_and_an_unreleased_level() {
     let mut released = 0;
     for kind in CommandKind::VARIANTS.iter().copied() {
         let command = Generator::new(&state, &mut random, kind).command(kind);
-        let encoded = minicbor::to_vec(&command).unwrap();
+        let encoded = crate::codec::encode(&command);
         let mut decoder = minicbor::Decoder::new(&encoded);
         decoder.array().unwrap();
         if decoder.u32().unwrap() < FIRST_NEW_NUMBER {
