@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::Instant;
+use torus_base::{Member, Role};
 
 use crate::config::{Membership, Metrics};
 use crate::error::Leader;
-use torus_base::{Member, Role};
 
 /// The group as one node sees it. Another node may see it differently.
 #[derive(Clone, Debug, PartialEq, Eq)]

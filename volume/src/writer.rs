@@ -252,6 +252,7 @@ impl Writer {
                 Some(event) = self.cx.operations.next() => self.step(event),
                 count = requests.recv_many(&mut batch, 128), if has_handles => {
                     has_handles = count > 0;
+                    self.cx.note_requests();
                     batch.drain(..).for_each(|request| self.step(Event::Request(request)));
                     if !has_handles && self.closer.is_none() {
                         self.close(oneshot::channel().0);

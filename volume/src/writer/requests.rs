@@ -24,7 +24,6 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 impl Writer {
     /// A requester may be gone, so the results of `send` are ignored here.
     pub(super) fn request(&mut self, request: Request) {
-        self.cx.note_requests();
         match request {
             Request::Read { .. }
             | Request::Mapped { .. }

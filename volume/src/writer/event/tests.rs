@@ -89,6 +89,9 @@ fn check(script: &str, expected: Expect) {
                 }
                 name => take(name),
             };
+            if matches!(event, Event::Request(_)) {
+                writer.cx.note_requests();
+            }
             writer.step(event);
             writer.pump();
             while let Ok(event) = timeout(Duration::from_secs(1), writer.cx.operations.next()).await
