@@ -10,6 +10,8 @@ use std::path::Path;
 
 const BLOCK_SIZE: u32 = 64 << 10;
 const SEALED: u32 = 2;
+/// The format of a store whose data file has no intent log. The daemon adds one.
+const WITHOUT_LOG: u32 = 1;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -21,6 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let mut superblock = fs::read(folder.join("superblock"))?;
     let (fields, crc) = superblock.split_last_chunk_mut().ok_or("the superblock is empty")?;
+    fields[8..12].copy_from_slice(&WITHOUT_LOG.to_le_bytes());
     fields[16..24].copy_from_slice(&slots.to_le_bytes());
     *crc = crc32fast::hash(fields).to_le_bytes();
     fs::write(folder.join("superblock"), superblock)?;
