@@ -10,6 +10,7 @@ mod cluster_state;
 mod diagnosis;
 mod exposure;
 mod machines;
+mod outlook;
 mod verdict;
 
 mod checker;
@@ -29,6 +30,7 @@ pub use diagnosis::{
     BadPaths, Diagnosis, DiskFault, DiskStats, SlowDisk, bad_paths, diagnose, miscounting,
 };
 pub use error::Error;
+pub use outlook::{Outage, Outlook, outages};
 pub use poll::PeerPoll;
 pub use verdict::{Cause, VolumeHealth, judge};
 pub use worker::tend_states;

@@ -94,6 +94,11 @@ impl PeerPoll {
         }
     }
 
+    /// Whether a peer that answers has a copy that it could not repair.
+    pub fn has_damage(&self) -> bool {
+        self.answers.values().any(|it| it.damage.as_ref().is_none_or(|all| !all.is_empty()))
+    }
+
     pub(crate) fn counts(&self, peer: PeerId) -> bool {
         self.answers.contains_key(&peer) && !self.leaving.contains(&peer)
     }
