@@ -8,6 +8,7 @@ mod arguments;
 mod batch;
 mod commands;
 mod confirm;
+mod dry_run;
 mod first_admin;
 mod polling;
 mod progress;

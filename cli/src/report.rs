@@ -86,6 +86,14 @@ impl Report {
         self
     }
 
+    /// Names the `torusctl` command that undoes the change.
+    pub(crate) fn with_undo(mut self, arguments: impl Display) -> Self {
+        let command = format!("torusctl {arguments}");
+        self.text += &format!("To undo: {command}\n");
+        self.json["undo"] = command.into();
+        self
+    }
+
     pub(crate) fn with_next_step(mut self, step: impl Into<String>) -> Self {
         self.next_steps.push(step.into());
         self

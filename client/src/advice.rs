@@ -1,8 +1,9 @@
 //! What the user can do about errors of the metadata service.
 
-use torus_metadata::{AdminError, Error, Refusal};
+use torus_metadata::{AdminError, Error, Refusal, Sacrifices};
 
 use crate::Failure;
+use crate::text::some_names;
 
 const NO_MAJORITY: &str = "more than half of the voting peers must be up: see 'torusctl status'";
 
@@ -10,6 +11,10 @@ const NO_MAJORITY: &str = "more than half of the voting peers must be up: see 't
 pub fn refused(refusal: &Refusal) -> Failure {
     Failure::from(refusal.clone()).with_hint(match refusal {
         Refusal::Invalid(_) => return Failure::usage(refusal.clone()),
+        Refusal::NotAdmitted(objection) => {
+            let code = Failure::from(refusal.clone()).code();
+            return Failure::new(code, &objection.reason).with_hint(&objection.advice);
+        }
         Refusal::AlreadyInitialised => "'torusctl status' shows it",
         Refusal::VolumeExists { .. } | Refusal::SnapshotExists { .. } => "choose another name",
         Refusal::NoSuchVolume { .. } => "'torusctl volume list' lists the volumes",
@@ -73,6 +78,17 @@ pub(crate) fn denied(error: AdminError) -> Failure {
         _ => return error.into(),
     };
     Failure::from(error).with_hint(hint)
+}
+
+/// How to get back the blocks of the peers that were given up, if there are any.
+pub fn readmission(sacrifices: &Sacrifices) -> Option<String> {
+    let removed = sacrifices.peers.iter().rev().map(|(_, address)| &**address);
+    let last = removed.clone().next()?;
+    Some(format!(
+        "if the disk of a removed peer ({}) still works, start its daemon and run 'torusctl peer add \
+         {last}' with its address to get its blocks back",
+        some_names(removed)
+    ))
 }
 
 #[cfg(test)]

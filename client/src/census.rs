@@ -17,21 +17,27 @@ use crate::{Code, Failure};
 /// For the first answers of the metadata and of the peers.
 const ROLL_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) struct Inquiry<'a> {
-    cluster: &'a Cluster,
+pub(crate) struct Inquiry {
     pub(crate) checker: VolumeChecker,
     pub(crate) poll: PeerPoll,
 }
 
-impl<'a> Inquiry<'a> {
-    pub(crate) async fn begin(cluster: &'a Cluster) -> Result<Self, Failure> {
-        let Metadata { global, peers, .. } = Metadata::without_volumes(cluster).await?;
-        let (path, view) =
-            (Arc::new(data_path(&global, &peers)), View::new(cluster.meta(), Scope::All));
-        let checker = VolumeChecker::new(path, cluster.meta(), view, global.block_size, options());
+/// Counts the blocks on the peers of `metadata`.
+pub(crate) fn checker(cluster: &Cluster, metadata: &Metadata) -> VolumeChecker {
+    let Metadata { global, peers, .. } = metadata;
+    let (path, view) = (Arc::new(data_path(global, peers)), View::new(cluster.meta(), Scope::All));
+    VolumeChecker::new(path, cluster.meta(), view, global.block_size, options())
+}
+
+impl Inquiry {
+    pub(crate) async fn begin(cluster: &Cluster) -> Result<Self, Failure> {
+        Self::with(checker(cluster, &Metadata::without_volumes(cluster).await?)).await
+    }
+
+    pub(crate) async fn with(checker: VolumeChecker) -> Result<Self, Failure> {
         let silent = |_| Failure::new(Code::Unavailable, "the metadata does not answer");
         let poll = timeout(ROLL_TIMEOUT, checker.poll_peers()).await.map_err(silent)??;
-        Ok(Self { cluster, checker, poll })
+        Ok(Self { checker, poll })
     }
 
     /// With those in the trash.
@@ -57,12 +63,16 @@ impl<'a> Inquiry<'a> {
     }
 
     /// Also records what is lost, if the user may and the cluster can.
-    pub(crate) async fn examine(&self, id: VolumeId) -> Result<Option<Count>, Failure> {
+    pub(crate) async fn examine(
+        &self,
+        cluster: &Cluster,
+        id: VolumeId,
+    ) -> Result<Option<Count>, Failure> {
         let Some(mut family) = self.checker.family(id) else { return Ok(None) };
         let Some(count) = self.count(&mut family).await? else { return Ok(None) };
         // A peer may only be out of this host's reach.
         if count.census.silent.is_empty()
-            && self.cluster.check_level(FeatureLevel::STATES).await?.is_ok()
+            && cluster.check_level(FeatureLevel::STATES).await?.is_ok()
         {
             let (volume, findings) =
                 (family.volume(), self.checker.findings(&self.poll, &family, &count).await);
@@ -71,7 +81,7 @@ impl<'a> Inquiry<'a> {
                 || findings.census.lost != volume.census().map_or(0, |it| it.lost);
             if is_news
                 && let Err(failure) =
-                    self.cluster.execute(Command::RecordFindings(vec![(id, findings)])).await
+                    cluster.execute(Command::RecordFindings(vec![(id, findings)])).await
                 && failure.code() != Code::Forbidden
             {
                 return Err(failure);

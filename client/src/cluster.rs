@@ -17,9 +17,9 @@ use torus_base::{chain, poll_until};
 use torus_blockstore::VolumeId;
 use torus_dial::Dial;
 use torus_metadata::{
-    Activity, AdminClient, AdminError, Applied, Client, Command, Error, FeatureLevel,
-    HealthReports, MetadataService, Outcome, Queries, Refusal, Ring, Volume, host_of,
-    send_order_over,
+    Activity, AdminClient, AdminError, Applied, Client, Command, DryRun, Error, FeatureLevel,
+    Force, HealthReports, MetadataService, Objection, Outcome, Queries, Refusal, Ring, Volume,
+    host_of, send_order_over,
 };
 use uuid::Uuid;
 
@@ -55,6 +55,24 @@ pub struct Cluster {
     pub admin: AdminClient,
     /// Any member may answer with what it knows, however old that is.
     pub is_stale: bool,
+    /// Operations end with [`Rehearsed`] before their first change.
+    pub(crate) is_dry_run: bool,
+}
+
+/// Ends an operation in a dry run. It has the objections that its level has overruled.
+#[derive(Debug, thiserror::Error)]
+#[error("nothing was changed, as this is a dry run")]
+pub(crate) struct Rehearsed(pub(crate) Vec<Objection>);
+
+/// Fails if one of these objections holds at this level, and else returns them.
+pub(crate) fn overrule(
+    objections: Vec<Objection>,
+    force: Force,
+) -> Result<Vec<Objection>, Refusal> {
+    match objections.iter().find(|objection| objection.holds(force)) {
+        Some(first) => Err(Refusal::NotAdmitted(Box::new(first.clone()))),
+        None => Ok(objections),
+    }
 }
 
 impl Cluster {
@@ -74,6 +92,7 @@ impl Cluster {
             client: Client::new(list()).in_cluster_of(admin),
             admin: admin.at(list()),
             is_stale: false,
+            is_dry_run: false,
         }
     }
 
@@ -91,10 +110,11 @@ impl Cluster {
 
     /// The same cluster with the same rights, reached through these daemons if there is a choice.
     pub fn at(&self, addresses: &[Address]) -> Self {
-        match &self.user {
+        let cluster = match &self.user {
             Some(user) => Self::on_behalf(&self.addresses[0], user.clone()),
             None => Self::of(&self.admin, addresses),
-        }
+        };
+        Self { is_dry_run: self.is_dry_run, ..cluster }
     }
 
     pub(crate) async fn send_order(&self, address: &str, body: Vec<u8>) -> Result<Vec<u8>, Error> {
@@ -152,7 +172,13 @@ impl Cluster {
             client: self.client.with_deadline(deadline),
             admin: self.admin.clone(),
             is_stale: self.is_stale,
+            is_dry_run: self.is_dry_run,
         }
+    }
+
+    /// The same cluster, for a dry run.
+    pub(crate) fn rehearsing(&self) -> Self {
+        Self { is_dry_run: true, ..self.at(&self.addresses) }
     }
 
     /// The same cluster, where any member may answer with what it knows.
@@ -286,7 +312,24 @@ impl Cluster {
 
     /// Executes a command whose refusal the caller handles.
     pub async fn attempt(&self, command: Command) -> Result<Result<Applied, Refusal>, Failure> {
+        self.attempt_with(command, Force::No).await
+    }
+
+    /// The same for a command that may cost this much.
+    pub(crate) async fn attempt_with(
+        &self,
+        command: Command,
+        force: Force,
+    ) -> Result<Result<Applied, Refusal>, Failure> {
         self.reach().await?;
+        if self.is_dry_run {
+            self.require(FeatureLevel::ADMISSION).await?;
+            let objections = self.objections(DryRun::Command(command), Some(force)).await?;
+            return match overrule(objections, force) {
+                Ok(overruled) => Err(Rehearsed(overruled).into()),
+                Err(refusal) => Ok(Err(refusal)),
+            };
+        }
         // An old daemon cannot even decode a new command, so it gives no useful refusal.
         let needed = command.level();
         if needed >= FeatureLevel(5)
@@ -294,11 +337,20 @@ impl Cluster {
         {
             return Ok(Err(refusal));
         }
-        match self.client.execute(command).await {
+        match self.client.execute_with(command, force).await {
             Ok(applied) => Ok(Ok(applied)),
             Err(Error::Refused(refusal)) => Ok(Err(refusal)),
             Err(error) => Err(unconfirmed(&error)),
         }
+    }
+
+    /// Asks the leader. See [`Client::dry_run`].
+    pub(crate) async fn objections(
+        &self,
+        change: DryRun,
+        force: Option<Force>,
+    ) -> Result<Vec<Objection>, Failure> {
+        self.query(|client| Box::pin(client.dry_run(change, force))).await
     }
 
     pub(crate) async fn check_level(
@@ -357,11 +409,20 @@ impl Cluster {
         &self,
         change: impl Fn(&Ring) -> Option<Ring>,
     ) -> Result<Ring, Failure> {
+        self.change_ring_with(Force::No, change).await
+    }
+
+    /// The same for a change that may cost this much.
+    pub(crate) async fn change_ring_with(
+        &self,
+        force: Force,
+        change: impl Fn(&Ring) -> Option<Ring>,
+    ) -> Result<Ring, Failure> {
         for _ in 0..RACES {
             let current = self.ring().await?;
             let Some(ring) = change(&current) else { return Ok(current) };
             let ring = self.weigh(&ring).await?;
-            match self.attempt(Command::SetRing(ring.clone())).await? {
+            match self.attempt_with(Command::SetRing(ring.clone()), force).await? {
                 Ok(_) => return Ok(ring),
                 Err(Refusal::RingVersion { .. }) => {}
                 Err(refusal) => return Err(refused(&refusal)),

@@ -1,11 +1,17 @@
 //! Changes the settings of the whole cluster.
 
-use torus_metadata::{Command, Healing, SlowPeers, VolumeSetting};
+use std::time::Duration;
+
+use torus_metadata::{ClusterSetting, Command, FeatureLevel, SlowPeers, VolumeSetting};
 
 use crate::Failure;
+use crate::clock::now_ms;
 use crate::cluster::Cluster;
 use crate::metadata::Metadata;
-use crate::peers::maintenance;
+
+/// How long the reserve is lent unless the user says so, and at most.
+pub const DEFAULT_LOAN: Duration = Duration::from_secs(15 * 60);
+const LOAN_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// What is `None` stays as it is. `Some(None)` removes a setting.
 #[derive(Debug, Default)]
@@ -24,46 +30,45 @@ pub struct Change {
 }
 
 impl Change {
-    /// If one command is refused, the earlier ones stay in effect.
+    /// Makes all changes or none. Until all daemons are upgraded, it takes several commands, and if one is refused, the
+    /// earlier ones stay in effect.
     pub async fn apply(self, cluster: &Cluster, before: &Metadata) -> Result<(), Failure> {
-        for (done, command) in self.commands(before).into_iter().enumerate() {
+        let settings = self.settings();
+        if before.level >= FeatureLevel::ADMISSION {
+            return cluster.execute(Command::ChangeCluster(settings)).await.map(drop);
+        }
+        let Metadata { healing, defaults, maintenance, .. } = before;
+        let commands = ClusterSetting::commands(&settings, *healing, defaults, maintenance);
+        for (done, command) in commands.into_iter().enumerate() {
             cluster.execute(command).await.map_err(|failure| match done {
                 0 => failure,
                 _ => failure.context("only a part of the change was made"),
             })?;
         }
-        if self.maintenance == Some(false) {
-            maintenance::end(cluster, before, None).await?;
-        }
         Ok(())
     }
 
-    /// Those that can be refused come first.
-    fn commands(&self, before: &Metadata) -> Vec<Command> {
-        let mut defaults = before.defaults.clone();
-        self.defaults.iter().for_each(|setting| defaults.apply(setting.clone()));
-        let commands = [
-            (!self.defaults.is_empty()).then_some(Command::SetVolumeDefaults(defaults)),
-            self.name.clone().map(Command::SetClusterName),
-            self.voters_max.map(Command::SetVotersMax),
-            self.healing(before.healing).map(Command::SetHealing),
+    fn settings(self) -> Vec<ClusterSetting> {
+        let given = [
+            self.name.map(ClusterSetting::Name),
+            self.heal_after_ms.map(ClusterSetting::HealAfterMs),
+            self.rebuild_rate.map(ClusterSetting::RebuildRate),
+            self.min_rebuild_rate.map(ClusterSetting::MinRebuildRate),
+            self.balance.map(ClusterSetting::Balance),
+            self.slow_peers.map(ClusterSetting::SlowPeers),
+            self.maintenance.map(ClusterSetting::Maintenance),
+            self.voters_max.map(ClusterSetting::VotersMax),
         ];
-        commands.into_iter().flatten().collect()
+        let defaults = self.defaults.into_iter().map(ClusterSetting::Default);
+        given.into_iter().flatten().chain(defaults).collect()
     }
+}
 
-    fn healing(&self, before: Healing) -> Option<Healing> {
-        let is_given = self.heal_after_ms.or(self.rebuild_rate).or(self.min_rebuild_rate).is_some()
-            || self.balance.or(self.maintenance).is_some()
-            || self.slow_peers.is_some();
-        // In a command, only 0 removes it.
-        let least = |rate: Option<u64>| rate.or(before.rebuild_rate_min.and(Some(0)));
-        is_given.then(|| Healing {
-            after_ms: self.heal_after_ms.unwrap_or(before.after_ms),
-            is_in_maintenance: self.maintenance.unwrap_or(before.is_in_maintenance),
-            rebuild_rate: self.rebuild_rate.unwrap_or(before.rebuild_rate),
-            rebuild_rate_min: self.min_rebuild_rate.map_or(before.rebuild_rate_min, least),
-            slow_peers: self.slow_peers.or(before.slow_peers),
-            balance: self.balance.or(before.balance),
-        })
+/// Lets writers use half of each store's reserve for this long. Zero ends the loan.
+pub async fn lend_reserve(cluster: &Cluster, time: Duration) -> Result<(), Failure> {
+    if time > LOAN_MAX {
+        return Err(Failure::usage("the reserve can be lent for up to a day"));
     }
+    let until_ms = (!time.is_zero()).then(|| now_ms() + time.as_secs() * 1000);
+    cluster.execute(Command::LendReserve(until_ms)).await.map(drop)
 }

@@ -57,7 +57,7 @@ impl Failure {
     /// Says which step has failed, before the message. That is a failure of the whole operation, also if the request of the step
     /// was invalid.
     pub fn context(self, step: impl fmt::Display) -> Self {
-        let message = self.described().map_or_else(|| self.line(), |known| known.message.clone());
+        let message = self.message();
         let hint = self.hint().map(str::to_owned);
         let (Self::Usage(error) | Self::Failed(error)) =
             self.describe(format!("{step}: {message}"), hint);
@@ -83,6 +83,11 @@ impl Failure {
     /// What to do, if that is known apart from the message.
     pub fn hint(&self) -> Option<&str> {
         self.described()?.hint.as_deref()
+    }
+
+    /// The [line](Self::line) without the hint.
+    pub(crate) fn message(&self) -> String {
+        self.described().map_or_else(|| self.line(), |known| known.message.clone())
     }
 
     /// The error, its causes and the hint in one line.

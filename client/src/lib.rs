@@ -30,6 +30,8 @@ pub mod metadata;
 pub mod volume_key;
 
 // Operations.
+pub mod admission;
+pub mod assessment;
 pub mod authority;
 pub mod backups;
 pub mod cluster_settings;

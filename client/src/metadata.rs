@@ -10,8 +10,8 @@ use torus_blockstore::{Layout, PeerId, VolumeId};
 use torus_distributor::Balancer;
 use torus_metadata::{
     Answer, Coding, FeatureLevel, Feed, GlobalMetadata, Group, Healing, Maintenance,
-    MetadataService, NodeId, Peer, Presence, Queries, Query, Refusal, Ring, Volume, VolumeDefaults,
-    host_of, layouts,
+    MetadataService, NodeId, Peer, Presence, Queries, Query, Refusal, Ring, Sacrifices, Volume,
+    VolumeDefaults, host_of, layouts,
 };
 use uuid::Uuid;
 
@@ -29,6 +29,7 @@ pub struct Metadata {
     pub name: Option<String>,
     pub healing: Healing,
     pub maintenance: Maintenance,
+    pub sacrifices: Sacrifices,
     pub ring: Ring,
     /// Former rings that have placed the end of a volume's log.
     pub former_rings: Vec<Ring>,
@@ -99,6 +100,7 @@ impl Metadata {
             level,
             name,
             maintenance,
+            sacrifices,
             ..
         } = settings
         else {
@@ -124,6 +126,7 @@ impl Metadata {
             name,
             healing,
             maintenance: maintenance.unwrap_or_default(),
+            sacrifices: sacrifices.unwrap_or_default(),
             ring,
             former_rings,
             peers,
@@ -206,6 +209,16 @@ impl Metadata {
             handles(&found),
             one.address.as_deref().unwrap_or_default()
         )))
+    }
+
+    /// The name of a daemon in advice. Unlike its ID, its address cannot be mistaken for the number of a host.
+    pub fn name_in_commands(&self, daemon: &Daemon) -> String {
+        let is_unique = |address: &&String| {
+            let peers = self.peers.iter().filter(|peer| peer.address == **address);
+            let mut members = self.group.members.iter().filter(|it| it.address == **address);
+            peers.count() <= 1 && members.all(|member| Some(member.node.0) == daemon.id)
+        };
+        daemon.address.as_ref().filter(is_unique).cloned().unwrap_or_else(|| daemon.handle())
     }
 
     /// The ID of the daemon with this name in the Raft group.
@@ -319,6 +332,11 @@ impl Daemon {
     pub fn peer(&self) -> Option<PeerId> {
         self.uuid.map(PeerId)
     }
+}
+
+/// The identities of these daemons as peers.
+pub fn ids(daemons: &[Daemon]) -> Vec<PeerId> {
+    daemons.iter().filter_map(Daemon::peer).collect()
 }
 
 /// The names of peers in a sentence.

@@ -4,6 +4,7 @@ use std::io;
 
 use tokio_util::sync::CancellationToken;
 
+use crate::Failure;
 use crate::volumes::warning::Warning;
 
 /// Shows or records the progress of an operation. `()` ignores it, and never stops the operation.
@@ -28,6 +29,12 @@ pub trait Observer: Sync {
     /// The same with a code, for a warning that cannot wait for the result.
     fn warn_of(&self, warning: Warning) {
         self.warn(&format!("Warning: {}", warning.text));
+    }
+
+    /// The operation is about to give up data. A program that can ask its user fails unless they agree.
+    fn confirm_loss(&self, loss: &str) -> Result<(), Failure> {
+        self.warn(loss);
+        Ok(())
     }
 
     /// A token that is cancelled when the operation should stop. The operation asks for it when it begins a step that

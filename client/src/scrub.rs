@@ -170,7 +170,8 @@ async fn find_lost(
     lost.retain(|block| volumes.iter().any(|volume| volume.id == block.volume));
     // A parent comes before its clones.
     for volume in volumes {
-        let examined = inquiry.examine(volume.id).await.inspect_err(|it| observer.warn(&it.line()));
+        let examined =
+            inquiry.examine(cluster, volume.id).await.inspect_err(|it| observer.warn(&it.line()));
         let Ok(Some(count)) = examined else { continue };
         let gaps: Vec<_> = count.lost.iter().chain(count.waiting.iter()).collect();
         // Without all its tables, it is not known what it needs.

@@ -1,5 +1,5 @@
-//! Runs the daemon's agent for schedules, backups and mirrors on a thread of its own, and checks who gives it orders. The upkeep
-//! and the census of volumes share that thread.
+//! Runs the daemon's agent for schedules, backups and mirrors on a thread of its own, and checks who gives it orders. The upkeep,
+//! the census of volumes and the admission check share that thread.
 
 use std::error::Error;
 use std::rc::Rc;
@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, OptionFuture};
 use tokio::runtime::Builder;
+use tokio::sync::mpsc::Receiver;
 use tokio::task::{LocalSet, spawn_local};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -26,11 +27,12 @@ use torus_client::{Code, Failure};
 use torus_dial::{Access, Caller, Duty, Role};
 use torus_health::VolumeChecker;
 use torus_metadata::{
-    AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService, Observer,
-    Privilege, Queries, ReceivedOrder, Scope, Users, View, Volume, receive_orders,
+    Application, AuditEntry, Command, FeatureLevel, GlobalMetadata, Member, MetadataService,
+    Observer, Privilege, Queries, ReceivedOrder, Scope, Users, View, Volume, receive_orders,
 };
 use torus_volume::{Options, Services};
 
+use crate::admission;
 use crate::storage::{Storage, settings};
 
 /// The name of its threads.
@@ -47,6 +49,7 @@ pub(crate) fn start(
     address: &Address,
     storage: &Arc<Storage>,
     member: Option<&Member>,
+    applications: Receiver<Application>,
     stop: &CancellationToken,
 ) -> Result<Routes, Failure> {
     let (routes, mut orders) = receive_orders(routes);
@@ -59,6 +62,7 @@ pub(crate) fn start(
     let users = member.map(|it| (it.users(), it.own_service()));
     let (address, storage, stop) = (address.clone(), Arc::clone(storage), stop.clone());
     let work = async move || {
+        spawn_local(admission::serve(applications, address.clone()));
         reach_level(observer.as_ref(), FeatureLevel::BACKUPS).await;
         let (global, cluster) =
             (settings(&metadata).await, Cluster::new(slice::from_ref(&address)));

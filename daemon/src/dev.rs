@@ -63,6 +63,7 @@ pub(crate) async fn serve(
     let service = TempService::with_clock();
     let routes = service.routes(address.as_str());
     let workers = service.workers().clone();
+    let applications = service.applications();
     let metadata: Arc<dyn MetadataService> = Arc::new(service);
     let global = init_cluster(&*metadata).await?;
     let storage = Arc::new(Storage::new(true, Arc::clone(&metadata), &workers));
@@ -72,7 +73,7 @@ pub(crate) async fn serve(
         calls: calls.clone(),
         access: None,
     };
-    let routes = backups::start(routes, &address, &storage, None, &stop)?;
+    let routes = backups::start(routes, &address, &storage, None, applications, &stop)?;
     let monitor = Monitor::start(&address, &storage, None, options, &stop)?;
     if let Some(http) = http {
         let api = http::api(&address, Arc::clone(&metadata), None, &routes, calls, &stop)?;

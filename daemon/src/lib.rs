@@ -2,6 +2,7 @@
 //! one port and one data directory.
 
 mod access;
+mod admission;
 mod advice;
 mod authorities;
 mod backups;

@@ -73,6 +73,13 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     result.map_err(advice::with_advice).map_err(restart::unless_mended)
 }
 
+fn log_start(member: &Member, address: &Address, identity: &PeerIdentity) -> Result<(), Failure> {
+    let dir = std::path::absolute(identity.dir())?;
+    tracing::info!(peer = %identity.peer(), %address, ?dir, "torusd started");
+    log_state(&member.state().borrow(), address, identity);
+    Ok(())
+}
+
 async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Result<(), Failure> {
     let stop = interrupt::token()?;
     let identity = open_data_dir(options).await?;
@@ -98,14 +105,14 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     let started = start_member(options, &identity, &place, &stop).await?;
     let Some((member, port)) = started else { return Ok(()) };
     let access = own.map(|own| Access::new(own, identity.dir(), &member)).transpose()?;
-    tracing::info!(peer = %identity.peer(), %address, dir = ?std::path::absolute(identity.dir())?, "torusd started");
-    log_state(&member.state().borrow(), address, &identity);
+    log_start(&member, address, &identity)?;
     let listeners = port::add_loopback(port::listen(port)?).await?;
 
     panics::inject(member.workers());
     let storage = Arc::new(Storage::new(size.is_some(), member.service(), member.workers()));
     let monitor = Monitor::start(address, &storage, Some(&member), options, &stop)?;
-    let routes = backups::start(member.routes(), address, &storage, Some(&member), &stop)?;
+    let (routes, applications) = (member.routes(), member.applications());
+    let routes = backups::start(routes, address, &storage, Some(&member), applications, &stop)?;
     if let Some(http) = http {
         access.iter().for_each(|it| it.links.lead_to(http.console(address)));
         let secure = access.as_ref().map(|access| (&member, access));
@@ -124,9 +131,9 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
         let storage = Arc::clone(&storage);
         thread.spawn(nbd::serve_member(listener, member.state(), storage, stop.clone()))
     });
-    let peer_options = peer_options(options, &place);
     let custodian = files::start(&identity, &storage, &member, &stop);
-    let storage_options = StorageOptions { custodian, size, peer_options };
+    let storage_options =
+        StorageOptions { custodian, size, peer_options: peer_options(options, &place) };
     let result = tokio::select! {
         result = run_member(&member, &storage, storage_options, data, &stop, &place) => result,
         failure = deleted(&identity, &member) => Err(failure),

@@ -20,6 +20,10 @@ impl Rings {
         Self { view, current: ArcSwapOption::empty(), other: ArcSwapOption::empty() }
     }
 
+    pub(crate) fn is_reserve_lent(&self) -> bool {
+        self.view.read().healing.reserve_lent_until_ms.is_some()
+    }
+
     /// The ring of the view.
     pub(crate) fn current(&self) -> Option<Arc<Placer>> {
         let ring = self.view.read().ring.clone()?;

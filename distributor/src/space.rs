@@ -14,6 +14,8 @@
 //! blocks and INode blocks. New data blocks are placed there only if there are too few other hosts. Pieces that
 //! replace copies may use half of that quarter. So whatever writers have done, coding has room to begin.
 //!
+//! An operator can lend half of the reserve to writers for a while, as a file system must write before it can trim.
+//!
 //! Even peers without any free block are chosen if there are not enough others for half of the copies.
 //! A writer needs peers for its next blocks before it can delete old ones, so otherwise nobody could
 //! free space any more.
@@ -69,6 +71,12 @@ impl Usage {
         blocks.saturating_mul(self.geometry.block_size.into())
     }
 
+    /// The same while half of the reserve is lent.
+    fn room_with_loan(&self) -> u64 {
+        let blocks = self.free_blocks().saturating_sub(reserve_blocks(self.geometry).div_ceil(2));
+        blocks.saturating_mul(self.geometry.block_size.into())
+    }
+
     /// Whether at most twice the reserve is free.
     pub fn is_nearly_full(&self) -> bool {
         self.room() <= self.reserve()
@@ -114,6 +122,17 @@ pub(crate) fn space(domains: &Domains, copies: usize, live: &[(PeerId, Option<Us
         wanted: usable(|usage| usage.map_or(0, |usage| usage.reserve())),
         for_log: usable(|usage| usage.map_or(u64::MAX, |usage| usage.room_for_log())),
     }
+}
+
+/// [`Space::free`] while half of the reserve is lent.
+pub(crate) fn free_with_loan(
+    domains: &Domains,
+    copies: usize,
+    live: &[(PeerId, Option<Usage>)],
+) -> u64 {
+    let room = |usage: Option<Usage>| usage.map_or(u64::MAX, |usage| usage.room_with_loan());
+    let rooms: Vec<_> = live.iter().map(|&(peer, usage)| (peer, room(usage))).collect();
+    domains.usable(&rooms, copies)
 }
 
 /// The healthy peers that get new blocks. Those with too few free blocks are left out, the fullest first, as long as the

@@ -29,7 +29,8 @@ use self::contacts::Contacts;
 use self::renewals::Renewals;
 use self::request_ids::RequestIdPool;
 use crate::model::{
-    Activity, Answer, Applied, Command, HealthReports, Query, Report, Revision, SessionId,
+    Activity, Answer, Applied, Command, DryRun, Force, HealthReports, Objection, Query, Report,
+    Revision, SessionId,
 };
 use crate::rpc::admin::{AdminError, GroupStatus};
 use crate::rpc::link::OwnCluster;
@@ -193,6 +194,35 @@ impl Client {
         }
     }
 
+    /// As [`MetadataService::execute`], for a command that may cost this much.
+    pub async fn execute_with(&self, command: Command, force: Force) -> Result<Applied, Error> {
+        let request = self.shared.request_ids.begin();
+        match self.call(Call::Execute(request, command, None, Some(force))).await? {
+            Reply::Response(response) => {
+                self.shared.request_ids.end(request);
+                Ok(response?)
+            }
+            _ => Err(Error::Protocol { what: "the answer to a command" }),
+        }
+    }
+
+    /// All objections of the leader to a change. With a `force`, it fails unless this user may make the change so. Needs
+    /// [`FeatureLevel::ADMISSION`](crate::FeatureLevel).
+    pub async fn dry_run(
+        &self,
+        change: DryRun,
+        force: Option<Force>,
+    ) -> Result<Vec<Objection>, Error> {
+        let request = self.shared.request_ids.begin();
+        match self.call(Call::DryRun(request, Box::new(change), force)).await? {
+            Reply::Objections(objections) => {
+                self.shared.request_ids.end(request);
+                Ok(objections?)
+            }
+            _ => Err(Error::Protocol { what: "the answer to a dry run" }),
+        }
+    }
+
     fn build(
         addresses: impl IntoIterator<Item = String>,
         dial: Dial,
@@ -216,26 +246,35 @@ impl Client {
         action(&mut self.shared.contacts.lock())
     }
 
-    /// Tries members until one answers or the deadline has passed.
+    /// Repeats a call for as long as the leader says that it is checking it.
     async fn call(&self, call: Call) -> Result<Reply, Error> {
+        loop {
+            match self.call_members(&call).await? {
+                Reply::Pending => {}
+                reply => return Ok(reply),
+            }
+        }
+    }
+
+    /// Tries members until one answers or the deadline has passed.
+    async fn call_members(&self, call: &Call) -> Result<Reply, Error> {
         let begin = Instant::now();
         let end = begin + self.deadline;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut time_limit = match call {
             Call::KeepAlive(..) | Call::Activity | Call::HealthReports => KEEP_ALIVE_TIMEOUT,
-            Call::Execute(..) | Call::Query(..) => ATTEMPT_TIMEOUT,
+            Call::Execute(..) | Call::Query(..) | Call::DryRun(..) => ATTEMPT_TIMEOUT,
         };
         let mut is_outcome_unknown = false;
         loop {
             let mut round = Round { is_outcome_unknown, ..Round::default() };
-            let order = match (&self.shared.local, &call) {
+            let order = match (&self.shared.local, call) {
                 // A read can start at any member, so the local one comes first.
                 (Some(local), Call::Query(..)) => {
                     self.contacts(|contacts| contacts.order_from(&local.address))
                 }
                 _ => self.contacts(|contacts| contacts.order()),
             };
-            let call = &call;
             let is_offered = &AtomicBool::new(false);
             let attempt = |address: String| {
                 let timeout = time_limit.min(end.saturating_duration_since(Instant::now()));
@@ -365,7 +404,9 @@ impl Client {
                     Reply::Response(_)
                     | Reply::KeptAlive(_)
                     | Reply::Activity(_)
-                    | Reply::HealthReports(_),
+                    | Reply::HealthReports(_)
+                    | Reply::Pending
+                    | Reply::Objections(_),
                 ) => contacts.set_leader(address),
                 Ok(Reply::Answer(_)) => contacts.prefer(address),
                 Err(_) => contacts.not_leader(address),
@@ -377,24 +418,15 @@ impl Client {
 
 impl MetadataService for Client {
     fn execute(&self, command: Command) -> BoxFuture<'_, Result<Applied, Error>> {
-        async {
-            let request = self.shared.request_ids.begin();
-            match self.call(Call::Execute(request, command, None)).await? {
-                Reply::Response(response) => {
-                    self.shared.request_ids.end(request);
-                    Ok(response?)
-                }
-                _ => Err(Error::Protocol { what: "the answer to a command" }),
-            }
-        }
-        .boxed()
+        self.execute_with(command, Force::No).boxed()
     }
 
     fn execute_until_answered(&self, command: Command) -> BoxFuture<'_, Result<Applied, Error>> {
         async move {
             let request = self.shared.request_ids.begin();
             loop {
-                match self.call(Call::Execute(request, command.clone(), None)).await {
+                let call = Call::Execute(request, command.clone(), None, Some(Force::No));
+                match self.call(call).await {
                     Ok(Reply::Response(response)) => {
                         self.shared.request_ids.end(request);
                         return Ok(response?);

@@ -34,7 +34,7 @@ pub use client::admin::AdminClient;
 #[cfg(feature = "member")]
 pub use member::{
     Change, DiskLatency, Diverged, Entries, FormerGeneration, Member, MemberOptions, MemberState,
-    Observer, PeekedStream, Records, StartError, Storage, Timing, Tuning,
+    Observer, PeekedStream, Readmitted, Records, StartError, Storage, Timing, Tuning,
 };
 #[cfg(feature = "raft")]
 pub use member::{OfflineMember, RecoverError};
@@ -43,6 +43,7 @@ pub use rpc::channel::is_loopback;
 pub use rpc::files::{FileReport, UnwrittenFile};
 pub use rpc::orders::{ReceivedOrder, receive_orders, send_order, send_order_over};
 pub use rpc::workers::{TroubledWorkers, WorkerAction, WorkersReply};
+pub use server::admission::Application;
 pub use temp::TempService;
 #[cfg(feature = "planted")]
 pub use torus_metadata_core::planted::{InjectedBug, unplant};

@@ -1,19 +1,24 @@
 //! A daemon's member of the metadata group. It waits to be initialised or joins a cluster, and then
 //! stays a member for the rest of its life.
 //!
-//! [`lifecycle`] creates or joins a cluster; [`core`] answers calls; [`sessions`] expires sessions
+//! [`lifecycle`] creates or joins a cluster; [`backend`] answers calls, and [`admission`] guards the risky ones;
+//! [`sessions`] expires sessions
 //! while this member is the leader; [`joining`], [`group`], [`leadership`] and [`level`] change the group;
 //! [`connectivity`] checks whether the group can be reached.
 
 mod admin;
+mod admission;
 mod audit;
+mod backend;
 mod backup;
 mod change;
+mod checks;
 mod connectivity;
 mod core;
 mod damage;
 mod divergence;
 mod domains;
+mod fork;
 mod group;
 mod healing;
 mod incident;
@@ -29,6 +34,7 @@ mod probes;
 #[cfg(feature = "raft")]
 mod recovery;
 mod sessions;
+mod status;
 #[cfg(test)]
 #[cfg(feature = "raft")]
 mod tests;
@@ -41,6 +47,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use connectivity::Readmitted;
 pub use divergence::Diverged;
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -62,9 +69,9 @@ use crate::Users;
 use crate::client::Client;
 use crate::machine::image::Image;
 use crate::model::{FeatureLevel, Incident, NodeId};
-use crate::rpc::Backend;
 use crate::rpc::admin::AdminServer;
 use crate::server;
+use crate::server::admission::Application;
 use crate::service::MetadataService;
 
 /// How long a node may take after its start until its status contains the stored membership.
@@ -239,7 +246,7 @@ impl Member {
 
     /// The gRPC services, for a server of the [returned connections](Self::demux).
     pub fn routes(&self) -> tonic::service::Routes {
-        let backend = Arc::clone(&self.core) as Arc<dyn Backend>;
+        let backend = self.core.backend();
         let admin = AdminServer::new(admin::Admin(Arc::clone(&self.core)));
         let replica = Arc::clone(&self.core.replica);
         let members = self.core.members().into();
@@ -251,6 +258,11 @@ impl Member {
     /// The workers that operators see and control through this member. The daemon adds its own.
     pub fn workers(&self) -> &torus_base::Workers {
         &self.core.workers
+    }
+
+    /// The changes that the daemon has to judge while this member leads. Until this is called, all are admitted.
+    pub fn applications(&self) -> mpsc::Receiver<Application> {
+        self.core.assessor.subscribe()
     }
 
     /// Knows which users may still use this daemon.

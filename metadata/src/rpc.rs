@@ -18,8 +18,8 @@ use torus_dial::Caller;
 
 use self::link::Link;
 use crate::model::{
-    Activity, Answer, AuditEntry, Command, EventKind, HealthReports, Query, Report, RequestId,
-    Response, Revision, SessionId,
+    Activity, Answer, AuditEntry, Command, DryRun, EventKind, Force, HealthReports, Objection,
+    Query, Refusal, Report, RequestId, Response, Revision, SessionId,
 };
 use crate::service::error::Error;
 use crate::service::{Filter, WatchItem};
@@ -52,9 +52,10 @@ pub(crate) fn metadata_stub(link: Link) -> MetadataStub<Link> {
 #[derive(Clone, Debug, Encode, Decode)]
 #[expect(clippy::large_enum_variant, reason = "moved once a call")]
 pub(crate) enum Call {
-    /// Executes a command through the log. Only the leader can. Members add the entry for the audit trail.
+    /// Executes a command through the log. Only the leader can. Members add the entry for the audit trail, and the force
+    /// that an older program has left out.
     #[n(0)]
-    Execute(#[n(0)] RequestId, #[n(1)] Command, #[n(2)] Option<AuditEntry>),
+    Execute(#[n(0)] RequestId, #[n(1)] Command, #[n(2)] Option<AuditEntry>, #[n(3)] Option<Force>),
     #[n(1)]
     Query(#[n(0)] Query, #[n(1)] Freshness),
     /// Keeps sessions open. Only the leader answers.
@@ -71,10 +72,14 @@ pub(crate) enum Call {
     /// Only the leader answers, from feature level 10 on.
     #[n(4)]
     HealthReports,
+    /// Asks for the objections to a change. With a force, the caller must have the right to make it. Only the leader
+    /// answers, from feature level 11 on.
+    #[n(5)]
+    DryRun(#[n(0)] RequestId, #[n(1)] Box<DryRun>, #[n(2)] Option<Force>),
 }
 
 /// The result of a call.
-#[derive(Debug, Encode, Decode)]
+#[derive(Clone, Debug, Encode, Decode)]
 pub(crate) enum Reply {
     #[n(0)]
     Response(#[n(0)] Response),
@@ -87,6 +92,22 @@ pub(crate) enum Reply {
     Activity(#[n(0)] Activity),
     #[n(4)]
     HealthReports(#[n(0)] HealthReports),
+    /// The admission check is still running, and goes on as long as the call is repeated.
+    #[n(5)]
+    Pending,
+    /// Also those that a force would overrule.
+    #[n(6)]
+    Objections(#[n(0)] Result<Vec<Objection>, Refusal>),
+}
+
+/// Programs up to version 0.3.0 cannot decode an objection, but they show the message of this status.
+pub(crate) fn for_older_program(refusal: &Refusal) -> Result<(), tonic::Status> {
+    match refusal {
+        Refusal::NotAdmitted(objection) => {
+            Err(tonic::Status::permission_denied(objection.to_string()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// How up to date a result must be.

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod activity;
+pub(crate) mod admission;
 pub(crate) mod deadlines;
 mod relay;
 pub(crate) mod watches;
@@ -21,7 +22,7 @@ use crate::model::{Command, Privilege, Refusal};
 use crate::replica::Replica;
 use crate::rpc::{
     Backend, Call, CallReply, CallRequest, Failure, MESSAGE_MAX, Metadata, MetadataServer, Reply,
-    WatchReply, WatchRequest, caller,
+    WatchReply, WatchRequest, caller, for_older_program,
 };
 use crate::service::{Filter, WatchItem};
 
@@ -70,6 +71,7 @@ impl Metadata for Server {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallReply>, Status> {
         let caller = caller(&request);
         let CallRequest { mut call, relay } = request.into_inner();
+        let is_older_program = matches!(call, Call::Execute(.., None));
         if let Some(caller) = &caller {
             let state = &self.replica.read().state;
             access::authorize(state, &with_stored_rights(state, caller), &mut call)?;
@@ -80,6 +82,12 @@ impl Metadata for Server {
         {
             let caller = with_stored_rights(&self.replica.read().state, caller);
             access::hide_from_reply(&caller, reply);
+        }
+        match &reply.result {
+            Ok(Reply::Response(Err(refusal))) if is_older_program => for_older_program(refusal)?,
+            // It repeats the call, too.
+            Ok(Reply::Pending) if is_older_program => reply.result = Err(Failure::Unavailable),
+            _ => {}
         }
         Ok(Response::new(reply))
     }
@@ -122,7 +130,7 @@ impl Server {
     async fn answer(&self, call: Call, relay: bool) -> CallReply {
         let relayed = relay.then(|| call.clone());
         let mut result = match call {
-            Call::Execute(_, Command::ExpireSessions(_), _) => {
+            Call::Execute(_, Command::ExpireSessions(_), ..) => {
                 Ok(Reply::Response(Err(Refusal::NOT_FOR_CLIENTS)))
             }
             call => self.backend.call(call).await,

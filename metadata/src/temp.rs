@@ -23,7 +23,8 @@ use torus_dial::Dial;
 use crate::Users;
 use crate::machine::{Machine, Proposal};
 use crate::model::{
-    Answer, Applied, Command, FeatureLevel, Query, Refusal, Report, Response, Revision, SessionId,
+    Answer, Applied, Command, DryRun, FeatureLevel, Force, Query, Refusal, Report, Response,
+    Revision, SessionId,
 };
 use crate::now_ms;
 use crate::replica::Replica;
@@ -31,6 +32,7 @@ use crate::rpc::admin::AdminServer;
 use crate::rpc::{Backend, Call, Failure, Reply, WatchItems};
 use crate::server;
 use crate::server::activity::ActivityTracker;
+use crate::server::admission::{Application, Assessor};
 use crate::server::deadlines::Deadlines;
 use crate::service::error::Error;
 use crate::service::{Filter, MetadataService, Watch};
@@ -61,6 +63,7 @@ struct Core {
     reachability: Arc<Reachability>,
     activity: ActivityTracker,
     workers: Workers,
+    assessor: Assessor,
 }
 
 /// Whether the service answers. Wakes tasks in the order in which they started waiting, as
@@ -128,7 +131,7 @@ impl TempService {
 
     /// A backup of the metadata.
     pub fn state(&self) -> State {
-        self.core.replica.read().state.clone()
+        self.core.copy_of_state()
     }
 
     /// Continues from a backup as a new group would at `now_ms`. All watches fail.
@@ -146,6 +149,11 @@ impl TempService {
     /// The workers that operators see and control through the [routes](Self::routes).
     pub fn workers(&self) -> &Workers {
         &self.core.workers
+    }
+
+    /// As `Member::applications`, for the calls that come through the [routes](Self::routes).
+    pub fn applications(&self) -> tokio::sync::mpsc::Receiver<Application> {
+        self.core.assessor.subscribe()
     }
 
     /// As [`Client::symptoms`](crate::Client::symptoms).
@@ -224,6 +232,7 @@ impl Core {
             deadlines: Mutex::default(),
             activity: ActivityTracker::new(),
             workers: Workers::default(),
+            assessor: Assessor::default(),
             reachability: Arc::new(Reachability {
                 is_reachable: AtomicBool::new(true),
                 changed: Notify::new(),
@@ -235,6 +244,10 @@ impl Core {
         // The index is taken under the lock of the state machine, so commands are applied in its
         // order.
         self.replica.update(|machine| machine.change(command))
+    }
+
+    fn copy_of_state(&self) -> State {
+        self.replica.read().state.clone()
     }
 
     fn next_index(&self) -> u64 {
@@ -268,7 +281,21 @@ impl Backend for Core {
         async move {
             self.check_reachable()?;
             Ok(match call {
-                Call::Execute(request, command, audit) => {
+                Call::DryRun(_, change, _) => {
+                    let effect = match *change {
+                        DryRun::Command(command) => self.copy_of_state().rehearse(command),
+                        DryRun::Effect(effect) => Ok(effect),
+                    };
+                    Reply::Objections(self.assessor.dry_run(effect).await?)
+                }
+                Call::Execute(request, command, audit, force) => {
+                    if command.needs_admission() && !self.replica.read().has_answered(request) {
+                        let effect = self.copy_of_state().rehearse(command.clone());
+                        let refusal = self.assessor.refusal(effect, force.unwrap_or(Force::No));
+                        if let Some(refusal) = refusal.await? {
+                            return Ok(Reply::Response(Err(refusal)));
+                        }
+                    }
                     let proposal = Proposal::Command { request, command, audit };
                     let apply = |machine: &mut Machine| machine.apply(self.next_index(), proposal);
                     Reply::Response(self.replica.update(apply))

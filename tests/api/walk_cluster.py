@@ -6,7 +6,7 @@ from pathlib import Path
 from torus import models
 from torus.api.audit import list_changes
 from torus.api.backups import create_backup
-from torus.api.cluster import get_cluster, set_cluster
+from torus.api.cluster import get_cluster, lend_reserve, set_cluster
 from torus.api.jobs import list_jobs
 from torus.api.join_tokens import create_join_token, list_join_tokens, revoke_join_token
 from torus.api.load import list_loads
@@ -30,6 +30,8 @@ def settings() -> None:
     now = expect(models.ClusterSettings, get_cluster.sync(client=client))
     assert (now.cluster_name, now.heal_after_ms) == ("lab", None) and now.maintenance_until_ms.to_dict()
     assert not expect(models.ClusterSettings, end_maintenance.sync(1, client=client)).maintenance_until_ms.to_dict()
+    assert expect(models.ClusterSettings, lend_reserve.sync(client=client, body=models.Loan())).reserve_lent_until_ms
+    done(lend_reserve.sync(client=client, body=models.Loan(for_ms=0)))
     assert len(expect(models.RingPlan, plan_ring.sync(client=client, remove="3")).peers) == 3
     done(set_ring.sync(client=client, body=models.RingChange(replication=3)))
     assert expect(models.RingRecord, get_ring.sync(client=client)).replication == 3

@@ -10,6 +10,7 @@
 )]
 #![expect(clippy::print_stdout, reason = "tests print what they measured")]
 
+mod admission;
 mod advice;
 mod aging;
 mod api;

@@ -235,3 +235,48 @@ fn metadata_whose_blocks_are_lost_is_recovered_for_a_new_peer() {
     });
     assert_eq!(cluster.ctl_json(&["volume", "list"])["volumes"][0]["name"], "disk");
 }
+
+#[test]
+fn a_host_that_was_only_off_is_not_recovered() {
+    let mut cluster = Cluster::start(&ClusterOptions { size: "64MiB", ..Default::default() });
+    wait_for_voters(&cluster, 3, BOUND);
+    cluster.stop(2);
+    for options in [&["--yes"][..], &["--yes", "--lose-data"]] {
+        assert_refused(&recover(&cluster, 2, options), FAILURE, "the cluster needs no recovery");
+    }
+    cluster.restart(2);
+    cluster.wait_until_healthy(BOUND);
+}
+
+#[test]
+fn a_member_with_later_changes_says_so_and_the_cluster_names_them() {
+    let mut cluster = Cluster::start(&ClusterOptions { size: "64MiB", ..Default::default() });
+    wait_for_voters(&cluster, 3, BOUND);
+    cluster.fill("db", 1, "o");
+    cluster.wait_until_healthy(BOUND);
+    cluster.stop(2);
+    cluster.fill("photos", 1, "p");
+    let server = cluster.serve("db");
+    server.connect().unwrap().write_through(0, &[7; 4096]).unwrap();
+    server.stop();
+    cluster.kill9_all();
+    recover(&cluster, 2, &["--yes"]).success();
+    cluster.restart(2);
+    cluster.restart(1);
+
+    let later = "later writes to db, and the later volume photos";
+    let (code, log) = cluster.ended(1, BOUND);
+    assert!(code == 1 && log.contains(later) && log.contains("to keep those"), "{log}");
+    crate::monitoring::wait_for_event(&cluster, later);
+    assert_eq!(cluster.info("db")["state"], "damaged");
+
+    // The operator keeps them, and the first daemon that was recovered gives way.
+    cluster.stop(2);
+    recover(&cluster, 1, &["--yes"]).success();
+    cluster.restart(1);
+    let log = cluster.folder().join("first.log");
+    let mut first = Process::start("first", &mut cluster.daemon_command(2), &log);
+    assert_eq!(first.wait(BOUND), 1, "{}", first.log());
+    assert!(first.log().contains("was recovered after this one"), "{}", first.log());
+    assert_eq!(cluster.info("photos")["name"], "photos");
+}

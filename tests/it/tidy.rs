@@ -64,7 +64,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         "torus-upkeep",
         &["torus-blockstore", "torus-distributor", "torus-metadata-core", "torus-volume"],
     ),
-    ("torus-api", &["torus-backup", "torus-client", "torus-dial", "torus-metadata"]),
+    // Its test of the roles starts daemons.
+    ("torus-api", &["torus-backup", "torus-client", "torus-dial", "torus-metadata", "torus-tests"]),
     (
         "torus-daemon",
         &[
@@ -120,6 +121,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "torus-simulate",
         &[
             "torus-backup",
+            "torus-client",
             "torus-device",
             "torus-blockstore",
             "torus-metadata",

@@ -121,6 +121,8 @@ replace_disks() {
   umount $second
   new_disk /dev/ubdd $second
   refused 'add --force' torusctl disk replace $second
+  torusctl disk replace $second --force --dry-run | grep 'would accept'
+  ! systemctl is-active torusd@40001 || exit 1
   torusctl disk replace $second --force | tee /tmp/replaced
   grep 'stores blocks as peer 4 (127.0.0.1:40001)' /tmp/replaced
   torusctl wait --healthy --timeout 2m
@@ -149,6 +151,8 @@ replace_disks() {
   torusctl wait --healthy --timeout 2m
 
   # The host does without its first disk, until another one is added: here with a token in place of the key.
+  torusctl disk remove /var/lib/torus --dry-run | grep 'would accept'
+  disks_up 3
   torusctl disk remove /var/lib/torus
   ! systemctl is-enabled torusd || exit 1
   disks_up 2

@@ -6,18 +6,18 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 use torus_client::Failure;
-use torus_client::cluster_settings::Change;
+use torus_client::cluster_settings::{Change, DEFAULT_LOAN, lend_reserve};
 use torus_client::metadata::Metadata;
 use torus_client::peers::maintenance;
 use torus_client::records::cluster::{AllSettingsRecord, settings};
 use torus_client::volumes::settings::{TABLE, row_of};
 use torus_metadata::Privilege::Operator;
-use torus_metadata::{Group, SlowPeers, VolumeSetting};
+use torus_metadata::{Force, Group, SlowPeers, VolumeSetting};
 
 use super::peers::OfPeers;
 use crate::call::Call;
 use crate::input::{Empty, NotNull, Patch, Settings, Size, inputs};
-use crate::operation::{Operation, Versioned, delete, get, patch, put};
+use crate::operation::{Operation, Versioned, delete, get, patch, post, put};
 
 const MAINTENANCE: &str = "/peers/{peer}/maintenance";
 
@@ -31,6 +31,14 @@ pub(super) fn all() -> Vec<Operation> {
             .like("member voters")
             .needs(Operator)
             .calls(set),
+        post(
+            "/cluster/lend-reserve",
+            "lend_reserve",
+            "Let writers use half of the reserve for a while, so that files can be deleted",
+        )
+        .like("cluster lend-reserve")
+        .needs(Operator)
+        .calls(lend),
         put(
             MAINTENANCE,
             "begin_maintenance",
@@ -77,6 +85,14 @@ inputs! {
 
     struct Maintenance {
         /// How long it lasts; by default, an hour.
+        for_ms: Option<u64>,
+        /// Begin it even if the host is needed at the moment.
+        #[serde(default)]
+        force: bool,
+    }
+
+    struct Loan {
+        /// How long it lasts; by default, 15 minutes. 0 ends it.
         for_ms: Option<u64>,
     }
 }
@@ -138,10 +154,16 @@ fn defaults(settings: Settings) -> Result<Vec<VolumeSetting>, Failure> {
     Err(Failure::usage(format!("`defaults` can have only {}", names.join(", "))))
 }
 
+async fn lend(call: &Call, _: Empty, body: Loan) -> Result<ClusterSettings, Failure> {
+    lend_reserve(&call.cluster, body.for_ms.map_or(DEFAULT_LOAN, Duration::from_millis)).await?;
+    show(call, Empty {}, Empty {}).await
+}
+
 async fn begin(call: &Call, path: OfPeers, body: Maintenance) -> Result<ClusterSettings, Failure> {
     let time = body.for_ms.map_or(maintenance::DEFAULT_TIME, Duration::from_millis);
     let metadata = Metadata::without_volumes(&call.cluster).await?;
-    maintenance::begin(&call.cluster, &metadata, &path.peer.name()?, time).await?;
+    let force = Force::of(body.force, false);
+    maintenance::begin_with(&call.cluster, &metadata, &path.peer.name()?, time, force).await?;
     show(call, Empty {}, Empty {}).await
 }
 

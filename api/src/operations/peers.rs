@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use torus_client::admission::{Rehearsal, dry_run};
+use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::leave::{self, Departure, Force};
@@ -11,7 +13,7 @@ use torus_client::status::group::Group;
 use torus_client::status::overview::Overview;
 use torus_client::status::peers::Row;
 use torus_client::{Code, Failure};
-use torus_metadata::Privilege::{Admin, Operator};
+use torus_metadata::Privilege::Operator;
 
 use crate::call::Call;
 use crate::input::{self, Empty, inputs};
@@ -30,6 +32,14 @@ pub(super) fn all() -> Vec<Operation> {
         )
         .like("peer ok-to-stop")
         .calls(ok_to_stop),
+        get(
+            "/peers/{peer}/ok-to-remove",
+            "ok_to_remove",
+            "Say whether a removal would be accepted, and what it would cost",
+        )
+        .like("peer remove --dry-run")
+        .needs(Operator)
+        .calls(ok_to_remove),
         post("/peers/{peer}/drain", "drain_peer", "Move all blocks of a peer or a host to others")
             .like("peer drain")
             .needs(Operator)
@@ -178,6 +188,18 @@ async fn ok_to_stop(call: &Call, path: OfPeers, _: Empty) -> Result<StopCheck, F
     Ok(StopCheck { ok_to_stop: reasons.is_empty(), reasons })
 }
 
+/// A removal that would be refused fails in the same way.
+async fn ok_to_remove(call: &Call, path: Removal, _: Empty) -> Result<Warnings, Failure> {
+    let force = force(path.force, path.lose_data)?;
+    let peers = names(&handles(call, &path.peer).await?)?;
+    let check = async |cluster: &Cluster| leave::check_removal(cluster, &peers, force).await;
+    let warnings = match dry_run(&call.cluster, check).await? {
+        Rehearsal::Admitted(overruled) => overruled.into_iter().map(|it| it.reason).collect(),
+        Rehearsal::Needless(()) => Vec::new(),
+    };
+    Ok(Warnings { warnings })
+}
+
 async fn add(call: &Call, path: OfPeers, _: Empty) -> Result<Warnings, Failure> {
     let added = add::named(&call.cluster, &names(&handles(call, &path.peer).await?)?).await?;
     Ok(Warnings { warnings: Vec::from_iter(added.shortage) })
@@ -210,14 +232,11 @@ impl Task for Draining {
     }
 }
 
-/// The metadata refuses to give up a peer only after the ring has changed.
-fn force(call: &Call, force: bool, lose_data: bool) -> Result<Force, Failure> {
+fn force(force: bool, lose_data: bool) -> Result<Force, Failure> {
     match (force, lose_data) {
-        (false, true) => return Err(Failure::usage("`lose_data` needs `force`")),
-        (true, true) => call.require(Admin)?,
-        (_, false) => {}
+        (false, true) => Err(Failure::usage("`lose_data` needs `force`")),
+        _ => Ok(Force::of(force, lose_data)),
     }
-    Ok(Force::of(force, lose_data))
 }
 
 /// The Raft group is changed with the rights of the daemon, so that entry does not name the caller.
@@ -227,13 +246,13 @@ async fn audited(call: &Call, departure: Departure) -> Departure {
 }
 
 async fn remove(call: &Call, path: Removal, _: Empty) -> Result<Departure, Failure> {
-    let force = force(call, path.force, path.lose_data)?;
+    let force = force(path.force, path.lose_data)?;
     let peers = names(&handles(call, &path.peer).await?)?;
     Ok(audited(call, Departure::of_removal(&call.cluster, &peers, force).await?).await)
 }
 
 async fn replace(call: &Call, path: OfPeers, body: Replacement) -> Result<Departure, Failure> {
-    let force = force(call, body.force, body.lose_data)?;
+    let force = force(body.force, body.lose_data)?;
     let (old, new) = (only_name(call, &path.peer).await?, only_name(call, &body.new).await?);
     Ok(audited(call, Departure::of_replacement(&call.cluster, &old, &new, force).await?).await)
 }
@@ -258,7 +277,7 @@ async fn promote(call: &Call, path: OfPeers, body: Promotion) -> Result<Empty, F
     let (cluster, metadata) = (&call.cluster, Metadata::without_volumes(&call.cluster).await?);
     let member = |peer: &input::Peers| metadata.member(&peer.name()?);
     let (id, other) = (member(&path.peer)?, body.instead_of.as_ref().map(member).transpose()?);
-    cluster.administer(cluster.admin.promote(id, other)).await?;
+    add::promote(cluster, id, other).await?;
     call.audit(format!("give member {id} a vote")).await;
     Ok(Empty {})
 }

@@ -21,7 +21,9 @@ pub(crate) use backups::{
 };
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-pub(crate) use cluster::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
+pub(crate) use cluster::{
+    ClusterCommand, HealAfter, MaintenanceArguments, RebuildRate, Setting, Switch,
+};
 pub(crate) use disks::{DiskCommand, Loss, NewDisk};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
 pub(crate) use monitoring::{EventsArguments, IostatArguments, VolumeSettings};
@@ -44,6 +46,7 @@ pub(crate) use volumes::{
 };
 
 use super::batch::LabelFilter;
+use super::dry_run::DryRun;
 
 /// Manage a Torus cluster.
 #[derive(Debug, Parser)]
@@ -343,12 +346,16 @@ pub(crate) enum RingCommand {
     SetReplication {
         #[arg(value_name = "COPIES")]
         replication: u32,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Set the share of peers; without this, it follows their size
     SetWeight {
         /// Such as 2=500GiB
         #[arg(value_name = "PEER=SIZE", required = true)]
         weights: Vec<Weight>,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Correct the shares of the peers, so that unequal hosts fill evenly
     Balance {

@@ -19,5 +19,5 @@ pub(super) fn confirm(text: &str, yes: bool) -> Result<(), Failure> {
     write!(to, "Type 'yes' to continue: ")?;
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
-    if line.trim() == "yes" { Ok(()) } else { Err(Failure::failed(NOT_CONFIRMED)) }
+    if line.trim() == "yes" { Ok(()) } else { Err(Failure::failed("nothing was changed")) }
 }

@@ -1,15 +1,18 @@
 //! A progress bar on standard error, if that is a terminal.
 
-use std::io;
+use std::io::{self, IsTerminal};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio_util::sync::CancellationToken;
+use torus_client::Failure;
 use torus_client::cluster::now;
 use torus_client::observer::Observer;
 use torus_client::volumes::warning::Warning;
 use torus_host::{interrupt, output};
+
+use super::confirm::confirm;
 
 /// How often the bar is redrawn.
 const TICK: Duration = Duration::from_millis(200);
@@ -90,6 +93,11 @@ impl Observer for Progress {
 
     fn stop(&self) -> io::Result<CancellationToken> {
         interrupt::token()
+    }
+
+    /// A script has said what it wants, and cannot be asked.
+    fn confirm_loss(&self, loss: &str) -> Result<(), Failure> {
+        self.bar.suspend(|| confirm(&format!("{loss}\n"), !io::stdin().is_terminal()))
     }
 
     fn warn_of(&self, warning: Warning) {

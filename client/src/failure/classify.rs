@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use torus_backup::Error as BackupError;
-use torus_metadata::{AdminError, Error as MetadataError, ReasonKind, Refusal};
+use torus_metadata::{AdminError, Error as MetadataError, ObjectionKind, ReasonKind, Refusal};
 use torus_volume::{Error as VolumeError, OpenError};
 
 use super::code::Code;
@@ -68,6 +68,11 @@ fn of_refusal(refusal: &Refusal) -> Option<Code> {
         | OnlyWriterShrinks
         | NoSuchRequest
         | Conflict => Code::Conflict,
+        NotAdmitted(objection) => match objection.kind {
+            ObjectionKind::Unsafe => Code::Unsafe,
+            ObjectionKind::Unavailable => Code::Unavailable,
+            ObjectionKind::NoSpace => Code::NoSpace,
+        },
         NoSuchToken => Code::NotFound,
         NotInitialised => Code::NotInitialised,
         Level { .. } => Code::UpgradeNeeded,

@@ -1,9 +1,9 @@
 //! Adds peers: waits for the peers to answer, then changes the ring.
 
 use torus_distributor::PeerError;
-use torus_metadata::{AdminClient, AdminError, Peer, Ring, host_of};
+use torus_metadata::{AdminClient, AdminError, FeatureLevel, NodeId, Peer, Ring, host_of};
 
-use crate::cluster::{Cluster, wait_for};
+use crate::cluster::{Cluster, Rehearsed, wait_for};
 use crate::cluster::{resolves, unresolved};
 use crate::metadata::{Daemon, Metadata};
 use crate::peer_name::PeerName;
@@ -41,6 +41,20 @@ pub async fn all(cluster: &Cluster) -> Result<Added, Failure> {
     }
     let silent = missing(&gathered.metadata.ring, &gathered.silent);
     add(cluster, &gathered.up, &silent).await
+}
+
+/// Gives a member a vote, in place of `instead_of` if that is given.
+pub async fn promote(
+    cluster: &Cluster,
+    member: NodeId,
+    instead_of: Option<NodeId>,
+) -> Result<(), Failure> {
+    if cluster.is_dry_run {
+        cluster.require(FeatureLevel::ADMISSION).await?;
+        cluster.administer(cluster.admin.check_promotion(member, instead_of)).await?;
+        return Err(Rehearsed(Vec::new()).into());
+    }
+    cluster.administer(cluster.admin.promote(member, instead_of)).await.map(drop)
 }
 
 async fn add(cluster: &Cluster, peers: &[Peer], silent: &[Peer]) -> Result<Added, Failure> {
@@ -84,7 +98,7 @@ pub(super) async fn find(
     found.ok_or_else(|| last.unwrap_or_else(|| Failure::new(Code::Unavailable, "no peer answers")))
 }
 
-/// Lets a daemon join that waits for a cluster.
+/// Lets a daemon join that waits for a cluster, or was removed from this one.
 async fn invite(cluster: &Cluster, metadata: &Metadata, address: &str) -> Result<(), Failure> {
     let own = metadata.global.cluster;
     match probe(AdminClient::own_status(address)).await {
@@ -95,6 +109,9 @@ async fn invite(cluster: &Cluster, metadata: &Metadata, address: &str) -> Result
                 format!("the daemon at {address} belongs to another cluster, {}", status.cluster),
             ));
         }
+        // It was removed, and may have blocks that are missing.
+        MemberProbe::Member(status)
+            if metadata.group.members.iter().all(|member| member.node != status.node) => {}
         MemberProbe::Silent
             if !resolves(address).await
                 && !metadata.daemons().iter().any(|it| it.host() == Some(host_of(address))) =>
@@ -103,6 +120,10 @@ async fn invite(cluster: &Cluster, metadata: &Metadata, address: &str) -> Result
         }
         // It is joining.
         _ => return Ok(()),
+    }
+    if cluster.is_dry_run {
+        let why = format!("the daemon at {address} has not joined yet, so a dry run cannot use it");
+        return Err(Failure::new(Code::WrongState, why));
     }
     match cluster.admin.invite(address).await {
         // It has joined by itself in the meantime.

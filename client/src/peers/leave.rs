@@ -8,48 +8,27 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use torus_blockstore::{DiskClass, PeerId};
-use torus_distributor::Status;
-use torus_metadata::{Command, GroupMember, NodeId, Peer, Refusal, Ring, Site};
+pub use torus_metadata::Force;
+use torus_metadata::{Command, Effect, NodeId, Peer, Refusal, Ring, Site};
 use uuid::Uuid;
 
 use super::add;
-use super::moving::{added_again, check, ids, remaining, settle_volumes, wait_until_empty};
+use super::moving::{added_again, settle_volumes, wait_until_empty};
 use crate::address::Address;
+use crate::admission::admit;
 use crate::advice::refused;
 use crate::census::Inquiry;
 use crate::cluster::{Cluster, wait_for};
-use crate::metadata::{Daemon, Metadata};
+use crate::metadata::{Daemon, Metadata, ids};
 use crate::observer::Observer;
 use crate::peer_name::PeerName;
-use crate::peers::last_copies::{self, only_on};
-use crate::peers::probe::{Statuses, statuses};
+use crate::peers::probe::statuses;
 use crate::peers::rings::{change, too_small};
 use crate::peers::space::shortage_warning;
 use crate::{Code, Failure};
 
 /// Time for the writers of volumes to end the windows that contain the peer.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// What may happen to the blocks of peers that leave.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Force {
-    /// All copies are moved first.
-    No,
-    /// Copies on peers that are down are given up if there are others.
-    LoseCopies,
-    /// Blocks without other copies are given up too.
-    LoseData,
-}
-
-impl Force {
-    pub fn of(force: bool, lose_data: bool) -> Self {
-        match (force, lose_data) {
-            (false, _) => Self::No,
-            (true, false) => Self::LoseCopies,
-            (true, true) => Self::LoseData,
-        }
-    }
-}
 
 /// The result of [`drain`].
 #[derive(Debug)]
@@ -82,7 +61,8 @@ pub async fn drain(
 ) -> Result<Drained, Failure> {
     let metadata = Metadata::read(cluster).await?;
     let leaving = metadata.find_to_change(names)?;
-    check(&metadata, &leaving, &[], &statuses(&metadata).await)?;
+    admit(cluster, Effect { leaving: Vec::new(), ..effect(&metadata, &leaving, &[]) }, Force::No)
+        .await?;
     if wait {
         // From here on, Ctrl-C must say that the blocks keep moving.
         observer.stop()?;
@@ -115,7 +95,10 @@ pub async fn remove(
     force: Force,
     observer: &dyn Observer,
 ) -> Result<Removed, Failure> {
-    Departure::of_removal(cluster, names, force).await?.complete(cluster, observer).await
+    let metadata = Metadata::read(cluster).await?;
+    let leaving = metadata.find_to_change(names)?;
+    let departure = Departure::begin(cluster, &metadata, &leaving, &[], force, observer).await?;
+    departure.complete(cluster, observer).await
 }
 
 /// Like [`remove`], but `new` takes the place of `old` in the same step.
@@ -126,7 +109,9 @@ pub async fn replace(
     force: Force,
     observer: &dyn Observer,
 ) -> Result<Removed, Failure> {
-    Departure::of_replacement(cluster, old, new, force).await?.complete(cluster, observer).await
+    let (metadata, leaving, joining) = find_replacement(cluster, old, new).await?;
+    let departure = Departure::begin(cluster, &metadata, &leaving, &joining, force, observer);
+    departure.await?.complete(cluster, observer).await
 }
 
 /// A peer that is yet to be started, on the host of the peer that it replaces.
@@ -147,7 +132,7 @@ pub async fn check_removal(
 ) -> Result<(), Failure> {
     let metadata = Metadata::read(cluster).await?;
     let leaving = metadata.find_to_change(names)?;
-    check_departure(cluster, &metadata, &leaving, &[], &statuses(&metadata).await, force).await
+    admit(cluster, effect(&metadata, &leaving, &[]), force).await.map(drop)
 }
 
 /// Fails if [`replace`] would be refused once the successor runs. It changes nothing.
@@ -157,9 +142,8 @@ pub async fn check_replacement(
     new: &Successor,
     force: Force,
 ) -> Result<(), Failure> {
-    let mut metadata = Metadata::read(cluster).await?;
+    let metadata = Metadata::read(cluster).await?;
     let leaving = metadata.find_to_change(std::slice::from_ref(old))?;
-    let mut statuses = statuses(&metadata).await;
     let registered = metadata.peers.iter().find(|peer| ids(&leaving).contains(&peer.id));
     let old = registered.cloned().ok_or_else(|| refused(&Refusal::NoSuchPeer))?;
     let size_blocks = new.size / u64::from(metadata.global.block_size);
@@ -173,13 +157,44 @@ pub async fn check_replacement(
         store: None,
         ..old
     };
-    statuses.insert(peer.id, Ok(Status { capacity_blocks: size_blocks, ..Status::default() }));
-    metadata.peers.push(peer.clone());
-    // Its daemon also joins the Raft group, under an ID that no other member has.
-    let (node, address) = (NodeId(u64::MAX), peer.address.clone());
-    let member = metadata.group.members.first().cloned();
-    metadata.group.members.extend(member.map(|member| GroupMember { node, address, ..member }));
-    check_departure(cluster, &metadata, &leaving, &[peer], &statuses, force).await
+    let effect = effect(&metadata, &leaving, std::slice::from_ref(&peer));
+    admit(cluster, Effect { successor: Some(peer), ..effect }, force).await.map(drop)
+}
+
+/// Removes members from the Raft group. Their peers keep their blocks.
+pub async fn remove_members(cluster: &Cluster, members: &[NodeId]) -> Result<(), Failure> {
+    admit(cluster, Effect { leaving: members.to_vec(), ..Effect::default() }, Force::No).await?;
+    for member in members {
+        cluster.administer(cluster.admin.remove_member(*member)).await?;
+    }
+    Ok(())
+}
+
+/// What all steps of a removal do together. It always has a ring, which says that running peers are emptied first.
+fn effect(metadata: &Metadata, leaving: &[Daemon], joining: &[Peer]) -> Effect {
+    let forgotten = ids(leaving);
+    let ring = change(&metadata.ring, joining, &forgotten).unwrap_or_else(|| metadata.ring.clone());
+    let leaving = leaving.iter().filter_map(|daemon| daemon.id).map(NodeId).collect();
+    Effect { ring: Some(ring), forgotten, leaving, ..Effect::default() }
+}
+
+/// The daemon that leaves and the peer that takes its place.
+async fn find_replacement(
+    cluster: &Cluster,
+    old: &PeerName,
+    new: &PeerName,
+) -> Result<(Metadata, Vec<Daemon>, Vec<Peer>), Failure> {
+    let leaving = Metadata::read(cluster).await?.find_to_change(std::slice::from_ref(old))?;
+    let (metadata, joining) = add::find(cluster, std::slice::from_ref(new)).await?;
+    let is_old = |peer: &Peer| ids(&leaving).contains(&peer.id);
+    // If the command is repeated, the new peer is in the ring already, and the old one no longer is.
+    let old_is_in_ring = ids(&leaving).into_iter().any(|id| metadata.is_in_ring(id));
+    let stores_blocks = |peer: &Peer| old_is_in_ring && metadata.is_in_ring(peer.id);
+    if joining.iter().any(|peer| is_old(peer) || stores_blocks(peer)) {
+        return Err(Failure::new(Code::WrongState, format!("peer {new} stores blocks already"))
+            .with_hint(format!("name a new one, or remove {old} without a replacement")));
+    }
+    Ok((metadata, leaving, joining))
 }
 
 /// Peers that have left the ring, and are yet to leave the cluster. All decisions were made then, so a later attempt to
@@ -192,6 +207,9 @@ pub struct Departure {
     up: Vec<Uuid>,
     /// Those that were down, and whose last copies are given up.
     lost: Vec<Uuid>,
+    /// The leader has found nothing that only those have. So the user was shown no loss, and none is allowed.
+    #[serde(default)]
+    is_lossless: bool,
     #[serde(skip)]
     former_ring: Option<Ring>,
 }
@@ -204,7 +222,7 @@ impl Departure {
         force: Force,
     ) -> Result<Self, Failure> {
         let metadata = Metadata::read(cluster).await?;
-        Self::begin(cluster, &metadata, &metadata.find_to_change(names)?, &[], force).await
+        Self::begin(cluster, &metadata, &metadata.find_to_change(names)?, &[], force, &()).await
     }
 
     /// The first step of [`replace`].
@@ -214,20 +232,8 @@ impl Departure {
         new: &PeerName,
         force: Force,
     ) -> Result<Self, Failure> {
-        let leaving = Metadata::read(cluster).await?.find_to_change(std::slice::from_ref(old))?;
-        let (metadata, joining) = add::find(cluster, std::slice::from_ref(new)).await?;
-        let is_old = |peer: &Peer| ids(&leaving).contains(&peer.id);
-        // If the command is repeated, the new peer is in the ring already, and the old one no longer is.
-        let old_is_in_ring = ids(&leaving).into_iter().any(|id| metadata.is_in_ring(id));
-        let stores_blocks = |peer: &Peer| old_is_in_ring && metadata.is_in_ring(peer.id);
-        if joining.iter().any(|peer| is_old(peer) || stores_blocks(peer)) {
-            return Err(Failure::new(
-                Code::WrongState,
-                format!("peer {new} stores blocks already"),
-            )
-            .with_hint(format!("name a new one, or remove {old} without a replacement")));
-        }
-        Self::begin(cluster, &metadata, &leaving, &joining, force).await
+        let (metadata, leaving, joining) = find_replacement(cluster, old, new).await?;
+        Self::begin(cluster, &metadata, &leaving, &joining, force, &()).await
     }
 
     /// Takes peers out of the ring, and adds others in the same step.
@@ -237,17 +243,27 @@ impl Departure {
         leaving: &[Daemon],
         joining: &[Peer],
         force: Force,
+        observer: &dyn Observer,
     ) -> Result<Self, Failure> {
+        let overruled = admit(cluster, effect(metadata, leaving, joining), force).await?;
+        let loss = overruled.iter().find(|objection| objection.holds(Force::LoseCopies));
+        if let Some(loss) = loss {
+            observer.confirm_loss(&format!("This gives up data: {}.", loss.reason))?;
+        }
         let statuses = statuses(metadata).await;
-        check_departure(cluster, metadata, leaving, joining, &statuses, force).await?;
-        let (up, down) = up_and_down(leaving, &statuses);
+        let storing = ids(leaving).into_iter().filter(|id| statuses.contains_key(id));
+        // Without force, the leader has reached all of them.
+        let (up, down): (Vec<_>, Vec<_>) =
+            storing.partition(|id| force == Force::No || statuses[id].is_ok());
         // From here on, the peers that leave are not asked any more.
         let others = cluster.at(&staying(metadata, leaving));
-        others.change_ring(|ring| change(ring, joining, &ids(leaving))).await?;
+        let shown = force.min(Force::of(true, loss.is_some()));
+        others.change_ring_with(shown, |ring| change(ring, joining, &ids(leaving))).await?;
         Ok(Self {
             peers: leaving.iter().map(Daemon::handle).collect(),
             up: up.iter().map(|id| id.0).collect(),
             lost: down.iter().filter(|_| force == Force::LoseData).map(|id| id.0).collect(),
+            is_lossless: loss.is_none(),
             former_ring: Some(metadata.ring.clone()),
         })
     }
@@ -279,8 +295,10 @@ impl Departure {
                 leave_group(&others, &metadata, daemon).await?;
             }
             let is_forgotten = match (lost, id) {
-                (Some(id), _) => give_up(&others, id).await?,
-                (None, Some(id)) => forget(&others, id, ring).await?,
+                (Some(id), _) => give_up(&others, id, Force::of(true, !self.is_lossless)).await?,
+                (None, Some(id)) => {
+                    forget(&others, id, Force::of(!was_up(&daemon), false), ring).await?
+                }
                 (None, None) => true,
             };
             if !is_forgotten {
@@ -308,41 +326,6 @@ impl Departure {
     }
 }
 
-/// Refuses a change of the ring that would lose more than `force` allows.
-async fn check_departure(
-    cluster: &Cluster,
-    metadata: &Metadata,
-    leaving: &[Daemon],
-    joining: &[Peer],
-    statuses: &Statuses,
-    force: Force,
-) -> Result<(), Failure> {
-    let staying = staying(metadata, leaving);
-    let is_last = !metadata.ring.members.is_empty() && remaining(metadata, leaving, joining) == 0;
-    if staying.is_empty() || is_last {
-        return Err(Failure::new(Code::Unsafe, "no peer would be left to store blocks")
-            .with_hint("add another one first"));
-    }
-    let (_, down) = up_and_down(leaving, statuses);
-    match force {
-        Force::No => check(metadata, leaving, joining, statuses)?,
-        Force::LoseCopies if !down.is_empty() => {
-            check_copies(&cluster.at(&staying), metadata, &down).await?;
-        }
-        Force::LoseCopies | Force::LoseData => {}
-    }
-    // Even with force, a running peer is emptied first. It never would be of a copy that has no other place.
-    match change(&metadata.ring, joining, &ids(leaving)) {
-        Some(after) => super::moving::check_homes(metadata, &after, statuses),
-        None => Ok(()),
-    }
-}
-
-fn up_and_down(leaving: &[Daemon], statuses: &Statuses) -> (Vec<PeerId>, Vec<PeerId>) {
-    let asked = ids(leaving).into_iter().filter(|id| statuses.contains_key(id));
-    asked.partition(|id| statuses[id].is_ok())
-}
-
 /// The addresses of the other members.
 fn staying(metadata: &Metadata, leaving: &[Daemon]) -> Vec<Address> {
     let members = metadata.group.members.iter();
@@ -354,40 +337,21 @@ fn staying(metadata: &Metadata, leaving: &[Daemon]) -> Vec<Address> {
 async fn record_cut_logs(cluster: &Cluster) -> Result<(), Failure> {
     let inquiry = Inquiry::begin(cluster).await?;
     for family in inquiry.families().filter(|it| !it.volume().windows.is_empty()) {
-        inquiry.examine(family.volume().id).await?;
+        inquiry.examine(cluster, family.volume().id).await?;
     }
     Ok(())
 }
 
-/// Refuses to give up the last copy of anything.
-async fn check_copies(
-    cluster: &Cluster,
-    metadata: &Metadata,
-    down: &[PeerId],
-) -> Result<(), Failure> {
-    let found = only_on(cluster, metadata, down).await?;
-    if found.is_empty() {
-        return Ok(());
-    }
-    let lack = match metadata.codings().is_empty() {
-        true => "no peer that is up has an intact copy",
-        false => "the peers that are up have neither an intact copy nor enough intact pieces",
-    };
-    Err(Failure::new(
-        Code::Unsafe,
-        format!("{lack} of some blocks of volume {}", last_copies::names(&found)),
-    )
-    .with_hint(
-        "start a peer that has them, run 'torusctl volume purge' for a volume in the trash, or \
-         add --lose-data to give them up",
-    ))
-}
-
 /// Deletes the registration of a peer that the ring no longer contains. Returns `false` if the log of a
 /// volume may still end on it.
-async fn forget(cluster: &Cluster, peer: PeerId, ring: &Ring) -> Result<bool, Failure> {
+async fn forget(
+    cluster: &Cluster,
+    peer: PeerId,
+    force: Force,
+    ring: &Ring,
+) -> Result<bool, Failure> {
     let forgotten = wait_for(WINDOW_TIMEOUT, async || {
-        match cluster.attempt(Command::RemovePeer(peer)).await? {
+        match cluster.attempt_with(Command::RemovePeer(peer), force).await? {
             Ok(_) | Err(Refusal::NoSuchPeer) => Ok(Some(true)),
             // A volume that cannot be recovered without the peer keeps it in the list.
             Err(Refusal::PeerInWindow) => {
@@ -403,10 +367,10 @@ async fn forget(cluster: &Cluster, peer: PeerId, ring: &Ring) -> Result<bool, Fa
 
 /// Deletes the registration of a peer that is lost for good. Then recoveries do not wait for it, even if the
 /// log of a volume ends on it. Returns `false` if some daemons are too old for this.
-async fn give_up(cluster: &Cluster, peer: PeerId) -> Result<bool, Failure> {
+async fn give_up(cluster: &Cluster, peer: PeerId, force: Force) -> Result<bool, Failure> {
     // The writers of open volumes leave it first, and lose nothing.
     let left = wait_for(WINDOW_TIMEOUT, async || {
-        match cluster.attempt(Command::RemovePeer(peer)).await? {
+        match cluster.attempt_with(Command::RemovePeer(peer), force).await? {
             Ok(_) | Err(Refusal::NoSuchPeer) => Ok(Some(())),
             Err(Refusal::PeerInWindow) => Ok(None),
             Err(refusal) => Err(refused(&refusal)),
@@ -416,7 +380,7 @@ async fn give_up(cluster: &Cluster, peer: PeerId) -> Result<bool, Failure> {
         return Ok(true);
     }
     let given_up = wait_for(WINDOW_TIMEOUT, async || {
-        match cluster.attempt(Command::GiveUpPeer(peer)).await? {
+        match cluster.attempt_with(Command::GiveUpPeer(peer), force).await? {
             Ok(_) | Err(Refusal::NoSuchPeer) => Ok(Some(())),
             // The dead member may just have left the group.
             Err(Refusal::Level { .. }) => Ok(None),

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use torus_blockstore::PeerId;
-use torus_metadata::{Peer, Ring};
+use torus_metadata::{Command, Effect, Force, Peer, Ring};
 
-use super::moving;
 use super::probe::statuses;
-use super::rings::{self, change, check_classes, with_replication, with_weights};
+use super::rings::{self, change, with_replication, with_weights};
 use super::shares::{Estimate, estimate};
 use super::space::shortage_warning;
+use crate::admission::{admit, objections};
 use crate::cluster::Cluster;
-use crate::metadata::{Daemon, Metadata};
+use crate::metadata::{Daemon, Metadata, ids};
 use crate::peer_name::PeerName;
 use crate::records::peers::Share;
 use crate::size::Bytes;
@@ -46,7 +46,16 @@ pub async fn set_replication(
 ) -> Result<(Ring, Option<String>), Failure> {
     checks::replication(copies)?;
     let metadata = Metadata::read(cluster).await?;
-    check_classes(&metadata, copies)?;
+    match with_replication(&metadata.ring, copies) {
+        ring @ Some(_) => {
+            _ = admit(cluster, Effect { ring, ..Effect::default() }, Force::No).await?
+        }
+        // The operator confirms the number that an emergency has left.
+        None if metadata.sacrifices.copies.is_some() => {
+            cluster.execute(Command::KeepCopies).await?;
+        }
+        None => {}
+    }
     let ring = cluster.change_ring(|ring| with_replication(ring, copies)).await?;
     Ok((ring, shortage_warning(cluster, &metadata.ring).await?))
 }
@@ -85,18 +94,22 @@ pub async fn plan(
     let (joining, leaving) = (peers(add)?, peers(remove)?);
     let leaving: Vec<Daemon> = leaving.iter().map(Daemon::from).collect();
     let before = &metadata.ring;
-    let mut after =
-        change(before, &joining, &moving::ids(&leaving)).unwrap_or_else(|| before.clone());
+    let mut after = change(before, &joining, &ids(&leaving)).unwrap_or_else(|| before.clone());
     after = with_weights(&after, &in_blocks(&metadata, &after, weights)?).unwrap_or(after);
     if after != *before {
         after = cluster.weigh(&after).await?;
     }
     let statuses = statuses(&metadata).await;
-    let refusal = match leaving.is_empty() {
-        true => None,
-        false => moving::check(&metadata, &leaving, &joining, &statuses).err(),
+    let objections = match leaving.is_empty() {
+        true => Vec::new(),
+        false => {
+            let effect =
+                Effect { ring: Some(after.clone()), forgotten: ids(&leaving), ..Effect::default() };
+            objections(cluster, effect, None).await?
+        }
     };
-    let warning = refusal.map(|it| format!("this change would be refused, because {}", it.line()));
+    let warning =
+        objections.first().map(|it| format!("this change would be refused, because {it}"));
     let estimate = estimate(&metadata, &after, &statuses);
     Ok(Plan { metadata, after, estimate, is_applied: false, warning })
 }

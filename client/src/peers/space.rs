@@ -88,6 +88,19 @@ pub fn shortage(
     after: &Ring,
     statuses: &Statuses,
 ) -> Option<String> {
+    lack_of_room(metadata, before, after, statuses).map(|lack| format!("{lack}: {MORE_ROOM}"))
+}
+
+/// The advice for a [`lack_of_room`].
+pub(crate) const MORE_ROOM: &str = "add a disk to the smallest host";
+
+/// The same without the advice.
+pub(crate) fn lack_of_room(
+    metadata: &Metadata,
+    before: &Ring,
+    after: &Ring,
+    statuses: &Statuses,
+) -> Option<String> {
     let mut all = bytes_by_form(metadata, before, statuses);
     if before.replication == after.replication {
         // In place of what the peers that are down have. It is not known for which form.
@@ -105,7 +118,7 @@ pub fn shortage(
     });
     let (pool, stored, room) = overflow(metadata, after, then)?;
     Some(format!(
-        "volumes store {}{}, and the hosts would have room for {}: add a disk to the smallest host",
+        "volumes store {}{}, and the hosts would have room for {}",
         Bytes(stored),
         of_class(" on the class ", &pool),
         Bytes(room)

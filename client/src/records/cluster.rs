@@ -77,6 +77,7 @@ record! {
     pub fn settings(metadata: &Metadata) -> AllSettingsRecord {
         cluster_name: Option<String> = metadata.name.clone(),
         maintenance_until_ms: torus_metadata::Maintenance = metadata.maintenance.clone(),
+        reserve_lent_until_ms: Option<u64> = metadata.healing.reserve_lent_until_ms,
         #[serde(flatten)]
         others: super::ClusterSettingsRecord =
             super::cluster_settings(&metadata.healing, &metadata.defaults),

@@ -34,6 +34,9 @@ pub enum PeerResult<'a> {
         ok_to_stop: bool,
         reasons: &'a [String],
     },
+    Rehearsed {
+        dry_run: bool,
+    },
     Promoted {
         id: u64,
     },

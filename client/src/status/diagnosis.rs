@@ -6,7 +6,7 @@ use torus_metadata::{LinkState, Peer};
 use super::overview::Store;
 
 impl Store {
-    pub(super) fn diagnosis(&self) -> Diagnosis {
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
         let disks: Vec<_> = self.metadata.peers.iter().map(|peer| self.disk(peer)).collect();
         diagnose(&disks, &self.symptoms)
     }

@@ -233,7 +233,12 @@ impl Member {
 
     /// Whether it is a running voter with room for the entries of a leader.
     fn can_acknowledge(&self) -> bool {
-        self.role.votes() && self.state.is_running() && !self.is_exhausted
+        self.role.votes() && self.can_store()
+    }
+
+    /// Whether it runs, and has room for the entries of a leader.
+    pub(crate) fn can_store(&self) -> bool {
+        self.state.is_running() && !self.is_exhausted
     }
 
     fn new(status: &GroupStatus, member: &GroupMember, answer: &MemberProbe) -> Self {

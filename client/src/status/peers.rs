@@ -273,7 +273,7 @@ impl Peers {
         Self::with_symptoms(metadata, group, statuses, &HealthReports::default())
     }
 
-    pub(super) fn with_symptoms(
+    pub(crate) fn with_symptoms(
         metadata: &Metadata,
         group: &Group,
         statuses: &Statuses,

@@ -150,6 +150,8 @@ pub enum ProblemCode {
     HomeLacksRoom,
     /// There are fast and slow disks, and some volumes use both for new data.
     MixedClasses,
+    /// An emergency has lowered the number of copies, and there are hosts and space for the former one again.
+    FewerCopies,
     /// Blocks have two copies, and there are hosts and space for three.
     ThirdCopyPossible,
     /// A zone has more pieces of a block than may be lost.

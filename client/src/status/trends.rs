@@ -9,7 +9,7 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 use torus_backup::Value;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Activity, Operation, Table};
+use torus_metadata::{Activity, Answer, Operation, Query, Revision, State, Table};
 
 /// For this long, the leader may not have added the latest work.
 const DELAY_MS: u64 = 10_000;
@@ -80,6 +80,17 @@ pub struct Point {
     latency_micros: [Option<u64>; 3],
     #[serde(flatten)]
     room: Room,
+}
+
+/// When the cluster was last used or changed, as far as this state shows. The times of its files say less: a daemon without
+/// a majority keeps writing them.
+pub fn last_activity_ms(state: &State) -> Option<u64> {
+    let steps = match state.answer(&Query::Records(Table::Trends, Revision(0))) {
+        Answer::Records { records, .. } => records.unwrap_or_default(),
+        _ => BTreeMap::new(),
+    };
+    let steps = steps.values().filter_map(|(_, value)| minicbor::decode::<Step>(value).ok());
+    steps.map(|step| step.until_ms).max().max(state.last_event_ms())
 }
 
 impl Span {

@@ -101,7 +101,7 @@ pub async fn repair(
     cluster.require(FeatureLevel::STATES).await?;
     let examine = async || {
         observer.step(format!("checking the blocks of volume {}", volume.name));
-        let count = Inquiry::begin(cluster).await?.examine(volume.id).await?;
+        let count = Inquiry::begin(cluster).await?.examine(cluster, volume.id).await?;
         count.ok_or_else(|| Failure::new(Code::Conflict, "the volume was deleted meanwhile"))
     };
     let (count, mut fetched) = (examine().await?, 0);

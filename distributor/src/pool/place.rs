@@ -11,7 +11,7 @@ use torus_metadata_core::{Domains, RingVersion, SlowPeers, Volume, drop_while_en
 
 use super::{STARTUP_TIMEOUT, Shared};
 use crate::outliers::{Avoidance, Doubt};
-use crate::space::{peers_with_room, space};
+use crate::space::{free_with_loan, peers_with_room, space};
 use crate::{Health, PeerError, Placer, Refusal, Request, Usage};
 
 impl Shared {
@@ -147,7 +147,12 @@ impl Shared {
             .filter(|peer| matches!(health.get(peer), Some(Health::Up { .. })))
             .map(|peer| (peer, self.peers.usage(peer)))
             .collect();
-        space(ring.domains(), layout.copies as usize, &live)
+        let copies = layout.copies as usize;
+        let mut space = space(ring.domains(), copies, &live);
+        if self.rings.is_reserve_lent() {
+            space.free = free_with_loan(ring.domains(), copies, &live);
+        }
+        space
     }
 }
 

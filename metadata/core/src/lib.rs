@@ -60,6 +60,7 @@ pub use model::{
     StoreReport, VolumeState, WriterSite,
 };
 pub use model::{Clock, History, Past, Point, Privilege, Replay, Shortening, Span, SpanLog};
+pub use model::{ClusterSetting, DryRun, Effect, Force, Objection, ObjectionKind, Sacrifices};
 pub use service::error::Error;
 pub use service::follow::follow;
 pub use service::queries::Queries;

@@ -160,6 +160,11 @@ impl Machine {
         }
     }
 
+    /// Whether this request, or a later one of its client, was applied.
+    pub fn has_answered(&self, request: RequestId) -> bool {
+        self.responses.has(request)
+    }
+
     /// Applies a command without checking for duplicates.
     pub fn change(&mut self, command: Command) -> Response {
         let before = self.state.revision();

@@ -1,7 +1,9 @@
 //! The objects that the metadata service stores, and the commands and queries for them.
 
 mod activity;
+mod admission;
 mod classes;
+mod cluster_settings;
 mod coding;
 mod command;
 mod compaction;
@@ -19,6 +21,7 @@ mod importing;
 mod level;
 mod limits;
 mod loss;
+mod objection;
 mod outcome;
 mod owner;
 mod placement;
@@ -27,6 +30,7 @@ mod query;
 mod records;
 pub mod refusal;
 mod request;
+mod sacrifices;
 mod settings;
 mod snapshot;
 mod timeline;
@@ -43,7 +47,9 @@ pub use self::activity::{
     Activity, Counters, HealthReports, LastingComplaint, Latency, LinkState, Meter, Minute,
     Operation, Path, Reading, Report, Requests, Scrub, Stopwatch, VolumeActivity,
 };
+pub use self::admission::{DryRun, Effect};
 pub use self::classes::{Classes, Cooling, Mark};
+pub use self::cluster_settings::ClusterSetting;
 pub use self::coding::{Candidates, Coding};
 pub use self::command::Command;
 #[cfg(test)]
@@ -66,6 +72,7 @@ pub use self::importing::{final_name, temporary_name};
 pub(crate) use self::level::{level_of_credentials, level_with_settings};
 pub use self::limits::Limits;
 pub use self::loss::{Loss, LostLog, LostPart, LostRange};
+pub use self::objection::{Force, Objection, ObjectionKind};
 pub use self::outcome::{Applied, Outcome, Response};
 pub use self::owner::SnapshotOwner;
 pub use self::placement::layouts;
@@ -74,6 +81,7 @@ pub use self::query::{Answer, Query, VolumeList};
 pub use self::records::{Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::refusal::{Reason, ReasonKind, Refusal};
 pub use self::request::{Step, Task, WriterAnswer, WriterRequest};
+pub use self::sacrifices::{Fork, FormerState, LaterChanges, LogExtent, Sacrifices};
 pub use self::settings::{Provision, VolumeDefaults, VolumeSetting};
 pub use self::snapshot::{Parent, Snapshot};
 pub use self::timeline::{Span, SpanLog};

@@ -6,10 +6,12 @@
 //! A command passes the guards, which read its [description](description), and then its own function. `check.rs` has the
 //! invariants.
 
+mod admission;
 mod audit;
 mod check;
 mod classes;
 mod clones;
+mod cluster_settings;
 mod compaction;
 mod credentials;
 mod description;
@@ -32,6 +34,7 @@ mod replays;
 mod requests;
 mod retirement;
 mod rings;
+mod sacrifices;
 mod sessions;
 mod settings;
 mod snapshots;
@@ -56,10 +59,10 @@ use self::description::{Action, Description};
 pub(crate) use self::description::{AuditContext, Sender};
 pub(crate) use self::floor::Floor;
 use crate::model::{
-    Answer, Applied, AuditEntry, Command, Event, FeatureLevel, GlobalMetadata, Group, Healing,
-    Incident, IssuedCredentials, Maintenance, NodeId, Outcome, Peer, Query, Refusal, Response,
-    Revision, Ring, RingVersion, Session, SessionId, Table, Token, TokenId, Volume, VolumeDefaults,
-    WriterSite,
+    Answer, Applied, AuditEntry, Command, Event, FeatureLevel, Fork, GlobalMetadata, Group,
+    Healing, Incident, IssuedCredentials, Maintenance, NodeId, Outcome, Peer, Query, Refusal,
+    Response, Revision, Ring, RingVersion, Sacrifices, Session, SessionId, Table, Token, TokenId,
+    Volume, VolumeDefaults, WriterSite,
 };
 
 /// The volumes in one page of a list.
@@ -151,6 +154,12 @@ pub struct State {
     /// `None` while no host is in maintenance.
     #[n(26)]
     pub(crate) maintenance: Option<Maintenance>,
+    /// `None` while there are none.
+    #[n(27)]
+    pub(crate) sacrifices: Option<Sacrifices>,
+    /// `None` in the first generation, and if the present one began before level 11.
+    #[n(28)]
+    pub(crate) fork: Option<Fork>,
     /// The place of each ID in `credentials`.
     #[cbor(skip)]
     pub(crate) credentials_by_id: BTreeMap<uuid::Uuid, usize>,
@@ -220,6 +229,7 @@ impl State {
                 defaults: self.defaults.clone(),
                 name: self.name.clone(),
                 maintenance: self.maintenance.clone(),
+                sacrifices: self.sacrifices.clone(),
             },
             Query::Volumes => self.list(self.volumes.values().chain(self.trash.values())),
             Query::VolumesFrom(first) => {
@@ -467,6 +477,10 @@ impl State {
                 self.count_absence(elapsed_ms, unknown_too)
             }
             Command::SetHealing(healing) => self.set_healing(healing),
+            Command::ChangeCluster(settings) => self.change_cluster(&settings),
+            Command::LendReserve(until_ms) => self.lend_reserve(until_ms),
+            Command::KeepCopies => self.keep_copies(),
+            Command::ReportFormerState(former) => self.report_former_state(*former),
             Command::SetClusterName(name) => self.set_cluster_name(name),
             Command::SetMaintenance { host, until_ms } => self.set_maintenance(host, until_ms),
             Command::ExpireMaintenance { now_ms } => self.expire_maintenance(now_ms),
@@ -530,6 +544,7 @@ impl State {
     }
 }
 
+pub use admission::Basis;
 pub use group::validate_voters_max;
 pub use rings::validate as validate_ring;
 pub use timers::LeaderTimers;

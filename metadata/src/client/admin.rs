@@ -15,7 +15,7 @@ use crate::client::attempts::{AttemptError, Round};
 use crate::model::{NodeId, Refusal};
 use crate::rpc::admin::{
     AdminError, AdminStub, Applicant, Change, ChangeResult, Denied, GroupStatus, InitOptions,
-    Initialised, Membership, StatusResult, Target,
+    Initialised, Membership, Mode, StatusResult, Target,
 };
 use crate::rpc::link::{Link, Links, OwnCluster};
 use crate::rpc::workers::{WorkerAction, WorkersReply};
@@ -172,7 +172,7 @@ impl AdminClient {
 
     /// Removes a member from the group. The daemon itself should be stopped afterwards.
     pub async fn remove_member(&self, node: NodeId) -> Result<(), AdminError> {
-        self.change_group(Change::Remove(node)).await.map(|_| ())
+        self.change_group(Change::Remove(node, true)).await.map(|_| ())
     }
 
     /// Transfers the leadership, to the voter with the longest log if `to` is `None`. Returns the
@@ -188,7 +188,17 @@ impl AdminClient {
         node: NodeId,
         instead_of: Option<NodeId>,
     ) -> Result<Membership, AdminError> {
-        self.change_group(Change::Promote(node, instead_of)).await
+        self.change_group(Change::Promote(node, instead_of, Some(Mode::Apply))).await
+    }
+
+    /// Fails if [`promote`](Self::promote) would. The cluster must have [level 11](crate::FeatureLevel::ADMISSION): an
+    /// older leader would make the change.
+    pub async fn check_promotion(
+        &self,
+        node: NodeId,
+        instead_of: Option<NodeId>,
+    ) -> Result<(), AdminError> {
+        self.change_group(Change::Promote(node, instead_of, Some(Mode::DryRun))).await.map(drop)
     }
 
     /// The group as the daemon at `address` sees it. No other daemon is called.

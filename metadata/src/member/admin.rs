@@ -13,7 +13,6 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response as Reply, Status, Streaming};
 use torus_base::{chain, poll_while};
 use torus_blockstore::PeerId;
-use torus_raft::RaftNode;
 
 use super::core::Core;
 use super::operator::OperatorRequest;
@@ -22,15 +21,12 @@ use crate::Privilege;
 use crate::client::admin::AdminClient;
 use crate::machine::backup::Backup;
 use crate::model::NodeId;
-use crate::now_ms;
 use crate::rpc::admin::{
-    Admin as AdminService, Applicant, BackupPart, Change, ChangeResult, Chunk, Denied, GroupStatus,
-    InitOptions, InitResult, Initialised, Membership, RestoreResult, Restored, StatusResult,
-    Target,
+    Admin as AdminService, Applicant, BackupPart, Change, ChangeResult, Chunk, Denied, InitOptions,
+    InitResult, Initialised, Membership, Mode, RestoreResult, Restored, StatusResult, Target,
 };
-use crate::rpc::files::{FileReport, UnwrittenFile};
-use crate::rpc::workers::{self, TroubledWorkers, WorkersReply, WorkersRequest};
-use crate::rpc::{DAMAGED, Failure, caller};
+use crate::rpc::workers::{self, WorkersReply, WorkersRequest};
+use crate::rpc::{DAMAGED, Failure, caller, for_older_program};
 use crate::server::access;
 
 /// How often `init` checks whether the members are voters.
@@ -59,15 +55,6 @@ impl Admin {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(gone()),
         }
-    }
-
-    /// What the daemon has reported about its files, and what the node adds.
-    fn files(&self, node: &RaftNode) -> FileReport {
-        let mut report = self.0.files.lock().clone();
-        let path = format!("files in {}", self.0.options.dir.display());
-        let own = node.file_error().map(|error| UnwrittenFile { path, error });
-        report.unwritten = report.unwritten.or(own);
-        report
     }
 
     async fn init_cluster(&self, options: InitOptions) -> Result<Initialised, Denied> {
@@ -174,53 +161,6 @@ impl Admin {
         }
         Ok(())
     }
-
-    fn status(&self) -> Result<GroupStatus, Denied> {
-        let node = self.0.member()?;
-        let status = node.status();
-        let matched = status.members.iter().filter_map(|it| Some((NodeId(it.node), it.matched?)));
-        let matched = matched.collect();
-        let machine = self.0.replica.read();
-        Ok(GroupStatus {
-            cluster: self.0.cluster(&node),
-            node: NodeId(status.node),
-            term: status.term,
-            last_log: status.last_log.unwrap_or(0),
-            applied: status.applied.unwrap_or(0),
-            snapshot: status.snapshot.unwrap_or(0),
-            snapshot_age_ms: status.snapshot_age_ms,
-            slow_vote_ms: status.slow_vote_ms,
-            committed: status.committed.unwrap_or(0),
-            quorum_acked_ms: status.quorum_acked_ms,
-            is_full: status.is_full,
-            is_exhausted: status.is_exhausted,
-            voters_max: machine.state.group().voters_max,
-            revision: machine.state.revision(),
-            sessions: machine.state.sessions().count() as u64,
-            members: status.members.into_iter().map(Into::into).collect(),
-            leader: status.leader.map(|leader| NodeId(leader.node)),
-            matched,
-            // Raft uses new voters at once. Until that is committed, the next leader may still need the former ones.
-            joint: status.joint || machine.state.group().joint,
-            generation: machine.state.generation(),
-            level: machine.state.level(),
-            known_level: self.0.tuning.level,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            clock_ms: now_ms(),
-            first_contact_age_ms: Some(
-                self.0
-                    .first_contact
-                    .get()
-                    .map_or(0, |at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
-            ),
-            global: machine.state.global().cloned(),
-            late: node.late_voters().into_iter().map(NodeId).collect(),
-            undecided: node.undecided().into_iter().map(NodeId).collect(),
-            certificates: torus_dial::expiry::served(),
-            workers: TroubledWorkers::of(&self.0.workers),
-            files: self.files(&node),
-        })
-    }
 }
 
 #[tonic::async_trait]
@@ -233,7 +173,7 @@ impl AdminService for Admin {
     async fn status(&self, target: Request<Target>) -> Answer<StatusResult> {
         self.check(&target, Privilege::Any)?;
         let Some(address) = target.into_inner() else {
-            let mut reply = Reply::new(self.status());
+            let mut reply = Reply::new(self.0.status());
             if self.0.is_damaged() {
                 reply.metadata_mut().insert(DAMAGED, MetadataValue::from_static("1"));
             }
@@ -250,7 +190,7 @@ impl AdminService for Admin {
         let needs = match change.get_ref() {
             Change::Join(_) | Change::JoinCluster(_) | Change::Move(..) => Privilege::Peer,
             Change::Invite(_)
-            | Change::Remove(_)
+            | Change::Remove(..)
             | Change::Transfer(_)
             | Change::Promote(..)
             | Change::Log(_) => Privilege::Operator,
@@ -273,16 +213,23 @@ impl AdminService for Admin {
                     core.log_filter.send_replace(filter);
                     Ok(core.membership(&node, NodeId(node.identity().node)))
                 }
-                Change::Remove(node) => group::remove(core, node).await,
+                Change::Remove(node, _) => group::remove(core, node).await,
                 Change::Transfer(to) => leadership::transfer(core, to).await,
-                Change::Promote(node, instead_of) => {
-                    group::promote_one(core, node, instead_of).await
+                Change::Promote(node, instead_of, mode) => {
+                    group::promote_one(core, node, instead_of, mode.unwrap_or(Mode::Apply)).await
                 }
             }
         };
         let result = core.unless_stopped(change).await;
-        if let Ok(done) = &result {
-            audit::record(core, caller, &asked, done.node);
+        match (&result, &asked) {
+            (Ok(done), _) => audit::record(core, caller, &asked, done.node),
+            (
+                Err(Denied::Refused(refusal)),
+                Change::Remove(_, false) | Change::Promote(.., None),
+            ) => {
+                for_older_program(refusal)?;
+            }
+            (Err(_), _) => {}
         }
         Ok(Reply::new(result))
     }

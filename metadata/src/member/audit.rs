@@ -8,7 +8,7 @@ use torus_dial::Caller;
 use super::core::Core;
 use crate::model::{AuditEntry, Command, FeatureLevel, NodeId};
 use crate::now_ms;
-use crate::rpc::admin::Change;
+use crate::rpc::admin::{Change, Mode};
 use crate::rpc::workers::WorkerAction;
 use crate::service::MetadataService;
 
@@ -18,9 +18,10 @@ pub(super) fn record(core: &Arc<Core>, caller: Option<Caller>, change: &Change, 
         Change::Join(_) => format!("add member {node} to the Raft group"),
         Change::Invite(address) => format!("invite {address} to the Raft group"),
         Change::Move(node, address) => format!("move member {node} to {address}"),
-        Change::Remove(node) => format!("remove member {node} from the Raft group"),
+        Change::Promote(.., Some(Mode::DryRun)) => return,
+        Change::Remove(node, _) => format!("remove member {node} from the Raft group"),
         Change::Transfer(_) => format!("make member {node} the leader"),
-        Change::Promote(node, _) => format!("give member {node} a vote"),
+        Change::Promote(node, ..) => format!("give member {node} a vote"),
         Change::JoinCluster(_) | Change::Log(_) => return,
     };
     add(core, caller, change);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use torus_raft::{RaftNode, Role};
 
 use super::core::Core;
-use super::{FormerGeneration, MemberState};
+use super::{MemberState, fork};
 use crate::client::Client;
 use crate::client::admin::AdminClient;
 use crate::model::NodeId;
@@ -26,6 +26,14 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Watches are interrupted after this time without contact, so that clients try another member.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The cluster has removed this member, and has invited its daemon again. The daemon should move the folder away and
+/// start anew.
+#[derive(Debug, thiserror::Error)]
+#[error("this daemon was removed, and has to become a new member to join again")]
+pub struct Readmitted {
+    pub dir: std::path::PathBuf,
+}
+
 pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
     let mut last = Instant::now();
     let mut addresses = BTreeMap::new();
@@ -36,14 +44,15 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
             core.first_contact.get_or_init(|| last);
         }
         let is_connected = last.elapsed() < CONTACT_TIMEOUT;
+        note_majority(&core, has_answered, is_connected);
         core.is_connected
             .send_if_modified(|was| std::mem::replace(was, is_connected) != is_connected);
         // A learner sends no requests that could be rejected, so it also checks when it loses
         // contact.
         if node.was_rejected() || !is_connected {
             let others = others(&core, &node).await;
-            if let Some(former) = newer_generation(&core, &others) {
-                core.set_state(MemberState::Failed(Arc::new(former)));
+            if let Some(former) = fork::superseded(&core, &others).await {
+                core.set_state(MemberState::Failed(former));
                 return;
             }
             let is_removed =
@@ -51,8 +60,9 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
             if is_removed && !core.is_removed.send_replace(true) {
                 tracing::error!(
                     "this daemon was removed from the cluster: stop it, and keep its data directory until \
-                     'torusctl status' says that the cluster is healthy; to use the host again, let it join with \
-                     another data directory"
+                     'torusctl status' says that the cluster is healthy; or run 'torusctl peer add {}' to let it \
+                     rejoin: it keeps its blocks, so volumes get back what only this disk has",
+                    core.options.address
                 );
             }
         } else {
@@ -83,6 +93,16 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
     }
 }
 
+fn note_majority(core: &Core, has_answered: bool, is_connected: bool) {
+    let mut since = core.majority_since.lock();
+    *since = since.filter(|_| is_connected).or_else(|| has_answered.then(Instant::now));
+}
+
+/// Whether the group goes on without this member.
+pub(super) async fn is_left_out(core: &Core, node: &RaftNode) -> bool {
+    was_removed(node, &others(core, node).await)
+}
+
 /// What the other members of the same cluster say about the group, with their addresses.
 async fn others(core: &Core, node: &RaftNode) -> Vec<(String, GroupStatus)> {
     let mut others = Vec::new();
@@ -94,19 +114,6 @@ async fn others(core: &Core, node: &RaftNode) -> Vec<(String, GroupStatus)> {
         }
     }
     others
-}
-
-/// Looks for a newer generation of the cluster.
-fn newer_generation(core: &Core, others: &[(String, GroupStatus)]) -> Option<FormerGeneration> {
-    let own = {
-        let state = &core.replica.read().state;
-        // A new member does not know its generation yet.
-        state.global().map(|_| state.generation())?
-    };
-    let (address, found) = others.iter().find(|(_, found)| found.generation > own)?;
-    let address = address.clone();
-    let dir = core.options.dir.clone();
-    Some(FormerGeneration { own, present: found.generation, address, dir })
 }
 
 /// Whether the cluster still counts on the blocks of this daemon. It does if only the member was removed.

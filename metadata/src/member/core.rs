@@ -1,11 +1,9 @@
-//! The state that the tasks and calls of a member share, and its answers to calls.
+//! The state that the tasks and calls of a member share, and the way into the log.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
@@ -17,11 +15,11 @@ use torus_blockstore::{Epoch, PeerId};
 use torus_raft::{Leader, Leadership, RaftNode, WriteError};
 use uuid::Uuid;
 
+use super::checks::Checks;
 use super::machine::Applier;
 use super::operator::OperatorRequest;
 use super::transport::SharedTransport;
 use super::{MemberOptions, MemberState, Tuning};
-use crate::client::Client;
 use crate::codec;
 use crate::machine::{LeaderToken, Proposal};
 use crate::model::{
@@ -32,8 +30,9 @@ use crate::planted::{InjectedBug, is_planted};
 use crate::replica::Replica;
 use crate::rpc::admin::{Denied, Membership};
 use crate::rpc::files::FileReport;
-use crate::rpc::{Backend, Call, Failure, Freshness, Reply, WatchItems};
+use crate::rpc::{Failure, WatchItems};
 use crate::server::activity::ActivityTracker;
+use crate::server::admission::Assessor;
 use crate::server::deadlines::Deadlines;
 use crate::service::Filter;
 
@@ -53,6 +52,8 @@ pub(super) struct Core {
     pub(super) is_connected: watch::Sender<bool>,
     /// When this process first reached a majority.
     pub(super) first_contact: OnceLock<Instant>,
+    /// Since when it has reached one without a break.
+    pub(super) majority_since: Mutex<Option<Instant>>,
     /// If the folder was damaged at the start: the other members that it had.
     pub(super) former_members: OnceLock<Vec<String>>,
     /// Whether the group has removed this member.
@@ -64,8 +65,10 @@ pub(super) struct Core {
     /// when.
     pub(super) recent_joins: Mutex<BTreeMap<PeerId, Instant>>,
     pub(super) requests: mpsc::Sender<OperatorRequest>,
-    /// Held while the group is changed.
+    /// Held while the group is changed, and while an admitted command is proposed.
     pub(super) change_lock: Semaphore,
+    pub(super) assessor: Assessor,
+    pub(super) checks: Checks,
     pub(super) activity: ActivityTracker,
     pub(super) commits: Mutex<Latency>,
     pub(super) log_filter: watch::Sender<String>,
@@ -99,6 +102,7 @@ impl Core {
             addresses: watch::Sender::new(own),
             is_connected: watch::Sender::new(true),
             first_contact: OnceLock::new(),
+            majority_since: Mutex::default(),
             former_members: OnceLock::new(),
             is_removed: watch::Sender::new(false),
             leader_sessions: Mutex::default(),
@@ -106,6 +110,8 @@ impl Core {
             recent_joins: Mutex::default(),
             requests,
             change_lock: Semaphore::new(1),
+            assessor: Assessor::default(),
+            checks: Checks::default(),
             activity: ActivityTracker::new(),
             commits: Mutex::default(),
             log_filter: watch::Sender::default(),
@@ -164,12 +170,6 @@ impl Core {
             }
             is_new
         });
-    }
-
-    /// A client that tries this member first.
-    pub(super) fn client(self: &Arc<Self>) -> Client {
-        let backend = Arc::clone(self) as Arc<dyn Backend>;
-        Client::local(self.tuning.dial.clone(), self.options.address.clone(), backend)
     }
 
     pub(super) fn node(&self) -> Option<Arc<RaftNode>> {
@@ -287,20 +287,32 @@ impl Core {
         self.leader_sessions.lock()
     }
 
-    async fn execute(
-        &self,
-        request: RequestId,
-        command: Command,
-        audit: Option<AuditEntry>,
-    ) -> Result<Response, Failure> {
+    /// The node, once this member can take commands.
+    pub(super) async fn ready_leader(&self) -> Result<Arc<RaftNode>, Failure> {
         let node = self.member()?;
         if !is_planted(InjectedBug::LevelUnchecked) {
             let waited = timeout(ATTEMPT_TIMEOUT, self.wait_for_leadership(&node)).await;
             waited.map_err(|_| Failure::Unavailable)??;
         }
+        Ok(node)
+    }
+
+    pub(super) fn proposal(
+        &self,
+        request: RequestId,
+        command: Command,
+        audit: Option<AuditEntry>,
+    ) -> Proposal {
         let audit = audit.filter(|_| self.replica.read().state.level() >= FeatureLevel(3));
-        let proposal = Proposal::Command { request, command, audit };
-        let mut response = self.propose(&node, &proposal).await?;
+        Proposal::Command { request, command, audit }
+    }
+
+    pub(super) async fn execute(
+        &self,
+        node: &RaftNode,
+        proposal: &Proposal,
+    ) -> Result<Response, Failure> {
+        let mut response = self.propose(node, proposal).await?;
         if let Ok(Applied { outcome: Outcome::Epoch(epoch), .. }) = &mut response
             && is_planted(InjectedBug::TermAsEpoch)
         {
@@ -334,14 +346,17 @@ impl Core {
     }
 
     /// The node, if this member is the leader.
-    fn leader(&self) -> Result<Arc<RaftNode>, Failure> {
+    pub(super) fn leader(&self) -> Result<Arc<RaftNode>, Failure> {
         let node = self.member()?;
         let leadership = node.leadership().borrow().clone();
         if leadership.is_self { Ok(node) } else { Err(not_leader(&node, leadership.leader)) }
     }
 
     /// Returns those of the sessions that have ended.
-    async fn extend_sessions(&self, sessions: &[SessionId]) -> Result<Vec<SessionId>, Failure> {
+    pub(super) async fn extend_sessions(
+        &self,
+        sessions: &[SessionId],
+    ) -> Result<Vec<SessionId>, Failure> {
         let node = self.leader()?;
         // Confirms that there is no other leader that could be expiring the session.
         linearize(&node).await?;
@@ -358,41 +373,8 @@ impl Core {
         leader_sessions.deadlines.update(machine.state.sessions_by_id(), now, Duration::ZERO);
         leader_sessions.deadlines.keep_alive(sessions, now).ok_or(Failure::Unavailable)
     }
-}
 
-impl Backend for Core {
-    fn call(&self, call: Call) -> BoxFuture<'_, Result<Reply, Failure>> {
-        self.unless_stopped(async move {
-            Ok(match call {
-                Call::Execute(request, command, audit) => {
-                    Reply::Response(self.execute(request, command, audit).await?)
-                }
-                Call::Query(query, freshness) => {
-                    let node = self.member()?;
-                    if freshness == Freshness::Linearizable && !is_planted(InjectedBug::StaleRead) {
-                        linearize(&node).await?;
-                    }
-                    Reply::Answer(self.replica.answer(&query))
-                }
-                Call::KeepAlive(sessions, reports) => {
-                    let ended = self.extend_sessions(&sessions).await?;
-                    self.activity.add(reports);
-                    Reply::KeptAlive(ended)
-                }
-                Call::HealthReports => {
-                    self.leader()?;
-                    Reply::HealthReports(self.activity.symptoms())
-                }
-                Call::Activity => {
-                    self.leader()?;
-                    Reply::Activity(self.activity.read(&self.replica.read().state))
-                }
-            })
-        })
-        .boxed()
-    }
-
-    fn watch(&self, from: Option<Revision>, filter: Filter) -> WatchItems {
+    pub(super) fn watch_items(&self, from: Option<Revision>, filter: Filter) -> WatchItems {
         let failed = |failure| stream::iter([Err(failure)]).boxed();
         let node = match self.member() {
             Ok(node) => node,

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::join;
-use torus_raft::{RaftNode, Role, Status};
+use torus_raft::{Member, RaftNode, Role, Status};
 
+use super::admission::admit_voters;
 use super::change::{CHECK_INTERVAL, check_leader, retry_on_conflict};
 use super::core::Core;
 use super::domains::FailureDomains;
@@ -15,7 +16,7 @@ use super::probes::{is_ready, near_learners, ready_learners, silent_voters};
 use super::voters::VoterChoice;
 use crate::model::{NodeId, Peer, Refusal};
 use crate::rpc::Failure;
-use crate::rpc::admin::{Denied, Membership};
+use crate::rpc::admin::{Denied, Membership, Mode};
 
 /// Maintains the voters and the feature level while this member is the leader.
 pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
@@ -73,8 +74,17 @@ async fn better_voters(core: &Core, status: &Status) -> Option<BTreeSet<u64>> {
                 continue 'choosing;
             }
         }
-        return choice.can_change_to(&voters, &silent_voters(core, status).await).then_some(voters);
+        return choice.can_change_to(&voters, &unreliable(core, status).await).then_some(voters);
     }
+}
+
+/// The voters that do not answer, and the members whose hosts are in maintenance.
+async fn unreliable(core: &Core, status: &Status) -> BTreeSet<u64> {
+    let mut nodes = silent_voters(core, status).await;
+    let state = &core.replica.read().state;
+    let announced = status.members.iter().filter(|member| state.is_announced(&member.address));
+    nodes.extend(announced.map(|member| member.node));
+    nodes
 }
 
 /// The voters, and the learners that could become voters if they answer.
@@ -126,6 +136,7 @@ pub(super) async fn promote_one(
     core: &Core,
     id: NodeId,
     instead_of: Option<NodeId>,
+    mode: Mode,
 ) -> Result<Membership, Denied> {
     let node = core.member()?;
     check_leader(&node)?;
@@ -149,7 +160,7 @@ pub(super) async fn promote_one(
             Some(Role::Learner) => return Err(Denied::NotAVoter(other)),
             Some(Role::Voter) => {}
         }
-        if other.0 == status.node {
+        if other.0 == status.node && mode == Mode::Apply {
             // The next leader makes the change.
             return Err(transfer_to_successor(&node).await);
         }
@@ -169,11 +180,27 @@ pub(super) async fn promote_one(
     if voter_choice.would_slow_down(&voters, &unreachable) {
         return Err(Denied::Refused(Refusal::VOTES_SLOW));
     }
-    if voters != voter_choice.voters || status.joint {
+    if voters != voter_choice.voters {
+        admit_voters(core, &node, &voters).await?;
+    }
+    if mode == Mode::Apply && (voters != voter_choice.voters || status.joint) {
         retry_on_conflict(|| node.set_voters(voters.clone())).await?;
         tracing::info!(?voters, "changed the voters");
     }
     Ok(core.membership(&node, id))
+}
+
+/// The voters once these members have left. `None` if none of them votes.
+pub(super) async fn voters_after(
+    core: &Core,
+    status: &Status,
+    leaving: &[NodeId],
+) -> Option<BTreeSet<u64>> {
+    let leaves = |member: &&Member| leaving.contains(&NodeId(member.node));
+    let voter = status.members.iter().filter(leaves).find(|member| member.role == Role::Voter)?;
+    let (mut choice, silent) = join(voter_choice(core, status), unreliable(core, status)).await;
+    choice.given_up.extend(leaving.iter().map(|node| node.0));
+    Some(choice.without(voter.node, &silent))
 }
 
 /// Removes a member. If it is a voter, a learner takes its place, if one is ready.
@@ -182,17 +209,16 @@ pub(super) async fn remove(core: &Core, id: NodeId) -> Result<Membership, Denied
     check_leader(&node)?;
     let _lock = core.change_lock.acquire().await.map_err(|_| Failure::Unavailable)?;
     let status = node.status();
-    let member = status.members.iter().find(|member| member.node == id.0);
-    let member = member.ok_or(Denied::NoSuchMember(id))?;
-    if member.role == Role::Voter {
+    if status.members.iter().all(|member| member.node != id.0) {
+        return Err(Denied::NoSuchMember(id));
+    }
+    if let Some(voters) = voters_after(core, &status, &[id]).await {
+        admit_voters(core, &node, &voters).await?;
         if id.0 == status.node {
             add_successor(core, &node, &status).await?;
             // The next leader removes this member.
             return Err(transfer_to_successor(&node).await);
         }
-        let (choice, silent) =
-            join(voter_choice(core, &status), silent_voters(core, &status)).await;
-        let voters = choice.without(id.0, &silent);
         retry_on_conflict(|| node.set_voters(voters.clone())).await?;
     }
     retry_on_conflict(|| node.remove(id.0)).await?;

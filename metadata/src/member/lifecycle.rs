@@ -15,8 +15,8 @@ use super::core::Core;
 use super::damage::Damage;
 use super::operator::{Answer, OperatorRequest};
 use super::{
-    Diverged, MemberState, backup, connectivity, group, healing, incident, leadership, level,
-    moving, sessions,
+    Diverged, MemberState, Readmitted, backup, connectivity, fork, group, healing, incident,
+    leadership, level, moving, sessions,
 };
 use crate::client::admin::AdminClient;
 use crate::machine::backup::Backup;
@@ -130,6 +130,11 @@ async fn handle_as_member(core: &Arc<Core>, request: OperatorRequest) {
         OperatorRequest::Init(options, answer) if core.replica.read().state.global().is_none() => {
             reply(answer, initialise(core, options).await);
         }
+        OperatorRequest::Join(_, answer) if connectivity::is_left_out(core, &node).await => {
+            reply(answer, Ok(core.membership(&node, NodeId(node.identity().node))));
+            let readmitted = Readmitted { dir: core.options.dir.clone() };
+            core.set_state(MemberState::Failed(Arc::new(readmitted)));
+        }
         OperatorRequest::Init(_, answer) | OperatorRequest::Join(_, answer) => {
             reply(answer, Err(Denied::AlreadyMember(cluster)));
         }
@@ -184,6 +189,7 @@ pub(super) fn install(core: &Arc<Core>, node: RaftNode, incident: Option<Inciden
     core.spawn(healing::run(Arc::clone(core), Arc::clone(&node)));
     core.spawn(moving::announce(Arc::clone(core), Arc::clone(&node)));
     core.spawn(connectivity::run(Arc::clone(core), Arc::clone(&node)));
+    core.spawn(fork::watch_former_group(Arc::clone(core)));
     let core = Arc::clone(core);
     Arc::clone(&core).spawn(async move {
         core.set_state(MemberState::Failed(match node.failed().await {

@@ -125,7 +125,10 @@ impl OfflineMember {
         let cluster = self.cluster();
         let last = self.recovered.last;
         let origin = format!("the peer at {address}");
-        let (machine, node) = self.machine.into_new_group(now_ms(), (peer, address), &origin);
+        let others = self.members().filter(|(node, _)| *node != self.node());
+        let others = others.map(|(_, address)| address.to_owned()).collect();
+        let (mut machine, node) = self.machine.into_new_group(now_ms(), (peer, address), &origin);
+        machine.state.give_up_members(others);
         let generation = machine.state.generation();
         let group = *Uuid::new_v4().as_bytes();
         let identity = Identity { cluster: *cluster.as_bytes(), group, node: node.0 };

@@ -84,8 +84,8 @@ impl VoterChoice {
             && self.safety(voters).is_less_spread_than(&self.safety(&self.voters))
     }
 
-    /// The new voters after the removal of `node`, which is not the leader. Without those of `silent` if the others
-    /// would be no majority, unless that leaves a single voter.
+    /// The new voters after the removal of `node`. Without those of `silent` if the others would be no majority, unless
+    /// that leaves a single voter. The admission check refuses voters without a majority.
     pub(super) fn without(&self, node: u64, silent: &BTreeSet<u64>) -> BTreeSet<u64> {
         let mut others = self.clone();
         others.given_up.insert(node);

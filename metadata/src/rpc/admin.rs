@@ -171,12 +171,43 @@ pub struct GroupStatus {
     #[n(31)]
     #[cbor(default)]
     pub files: FileReport,
+    /// For how many milliseconds it has reached a majority without a break.
+    #[n(32)]
+    pub majority_age_ms: Option<u64>,
+    /// Milliseconds since `recover` has begun its generation.
+    #[n(33)]
+    pub recovery_age_ms: Option<u64>,
 }
 
 impl GroupStatus {
     /// Whether it comes from a leader with a majority. One that is cut off goes on calling itself the leader.
     pub fn leads(&self) -> bool {
         self.leader == Some(self.node) && self.quorum_acked_ms.is_some_and(|ms| ms < 1000)
+    }
+
+    /// Whether its group has worked ever since `recover` took it for lost, and began the generation of `recovered`.
+    pub(crate) fn has_outlived(&self, recovered: &Self) -> bool {
+        let ages = self.majority_age_ms.zip(recovered.recovery_age_ms);
+        self.cluster == recovered.cluster
+            && (self.generation + 1 == recovered.generation || self.is_rival_of(recovered))
+            && ages.is_some_and(|(majority, recovery)| majority > recovery)
+    }
+
+    /// Whether both were recovered from the same generation, this one last, and `other` has not worked all the time since.
+    pub(crate) fn has_replaced(&self, other: &Self) -> bool {
+        let ages = self.recovery_age_ms.zip(other.recovery_age_ms);
+        self.is_rival_of(other)
+            && ages.is_some_and(|(own, other)| own < other)
+            && !other.has_outlived(self)
+    }
+
+    fn is_rival_of(&self, other: &Self) -> bool {
+        let is_shared =
+            |own: &GroupMember| other.members.iter().any(|it| it.address == own.address);
+        (self.cluster, self.generation) == (other.cluster, other.generation)
+            && !self.members.is_empty()
+            && !other.members.is_empty()
+            && !self.members.iter().any(is_shared)
     }
 
     /// The leader, if it is known and a member.
@@ -197,20 +228,36 @@ pub(crate) enum Change {
     /// A member tells a daemon which cluster to join: that of these members.
     #[n(2)]
     JoinCluster(#[n(0)] Vec<String>),
+    /// The flag says whether the caller can decode an objection.
     #[n(3)]
-    Remove(#[n(0)] NodeId),
+    Remove(
+        #[n(0)] NodeId,
+        #[n(1)]
+        #[cbor(default)]
+        bool,
+    ),
     /// Transfers the leadership, to the voter with the longest log if none is given.
     #[n(4)]
     Transfer(#[n(0)] Option<NodeId>),
     /// Gives a learner a vote, in place of the second member if there is one.
     #[n(5)]
-    Promote(#[n(0)] NodeId, #[n(1)] Option<NodeId>),
+    Promote(#[n(0)] NodeId, #[n(1)] Option<NodeId>, #[n(2)] Option<Mode>),
     /// A member says that it has this address now.
     #[n(6)]
     Move(#[n(0)] NodeId, #[n(1)] String),
     /// Sets the log filter of the daemon. An empty one stands for that of its start.
     #[n(7)]
     Log(#[n(0)] String),
+}
+
+/// Programs up to version 0.3.0 send none, and their daemons ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub(crate) enum Mode {
+    #[n(0)]
+    Apply,
+    #[n(1)]
+    DryRun,
 }
 
 pub(crate) type InitResult = Result<Initialised, Denied>;

@@ -10,7 +10,7 @@ use torus_metadata_core::access::{admit, check_user, forbidden, may_execute};
 use uuid::Uuid;
 
 pub(crate) use self::hide::{hide_from_reply, hide_from_watch};
-use crate::model::{Privilege, Query, Report, Table};
+use crate::model::{DryRun, Force, Privilege, Query, Report, Table};
 use crate::rpc::Call;
 use crate::state::State;
 
@@ -42,8 +42,10 @@ pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Resu
             user.may(id.get(), Access::Read)
         });
     }
-    if let Call::Execute(_, command, audit) = call {
+    if let Call::Execute(_, command, audit, force) = call {
         *audit = admit(state, caller, command);
+        let is_admin = check(state, Some(caller), Privilege::Admin).is_ok();
+        force.get_or_insert_with(|| Force::of_older_program(command, is_admin));
     }
     Ok(())
 }
@@ -52,6 +54,20 @@ pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Resu
 fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
     match call {
         Call::Execute(..) | Call::KeepAlive(..) if user.role == Role::Viewer => false,
+        Call::Execute(.., Some(Force::LoseData)) | Call::DryRun(.., Some(Force::LoseData))
+            if !Privilege::Admin.is_held_by(user) =>
+        {
+            false
+        }
+        Call::DryRun(_, change, force) => match (&**change, force) {
+            (DryRun::Command(command), _) => {
+                user.role != Role::Viewer && may_execute(state, *id, user, command)
+            }
+            (DryRun::Effect(_), Some(_)) => Privilege::Operator.is_held_by(user),
+            (DryRun::Effect(effect), None) => {
+                effect.only_stops() || Privilege::Viewer.is_held_by(user)
+            }
+        },
         Call::KeepAlive(..) | Call::Activity | Call::HealthReports => true,
         Call::Query(query, _) => match query {
             Query::Cluster
@@ -73,7 +89,7 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
             | Query::Audit
             | Query::AuditAfter(_) => Privilege::Viewer.is_held_by(user),
         },
-        Call::Execute(_, command, _) => may_execute(state, *id, user, command),
+        Call::Execute(_, command, ..) => may_execute(state, *id, user, command),
     }
 }
 

@@ -61,6 +61,8 @@ impl Admin {
             global: Some(global.clone()),
             undecided: Vec::new(),
             first_contact_age_ms: None,
+            majority_age_ms: None,
+            recovery_age_ms: None,
             certificates: torus_dial::expiry::served(),
             workers: TroubledWorkers::of(&self.core.workers),
             files: Default::default(),

@@ -32,6 +32,10 @@ fn lost_daemons_are_started_or_removed() {
         cluster.restart(2);
     });
     cluster.stop(1);
+    // Removal is advised only for a peer that is gone for longer than a reboot may take.
+    let health = cluster.torusctl("health");
+    assert!(!health.stdout.contains("peer remove"), "{health}");
+    cluster.torusctl("cluster set heal-after 10s").success();
     follow_command(cluster, "peer-down", "peer remove");
     cluster.assert_filled("db", 2, "d");
 }

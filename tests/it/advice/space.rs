@@ -52,6 +52,26 @@ fn a_full_store_loses_a_volume() {
 }
 
 #[test]
+fn a_loan_of_the_reserve_lets_a_guest_delete_files() {
+    let cluster = &mut start(&[1], 1);
+    cluster.create_volume("db", "64MiB");
+    let server = cluster.serve("db");
+    let mut client = server.connect().unwrap();
+    write_until_refused(&mut client);
+    follow(cluster, "volume-full", "'torusctl cluster lend-reserve", |cluster, message| {
+        cluster.torusctl(command(message, "cluster lend-reserve")).success();
+        // A file system writes its journal before it discards anything.
+        wait_until("writes are accepted", BOUND, || {
+            client.write_through(63 << 20, &vec![8; 1 << 20])
+        });
+        client.trim(0, 32 << 20).unwrap();
+        client.flush().unwrap();
+    });
+    let ended = cluster.torusctl("cluster lend-reserve --for 0s").success();
+    assert!(ended.stdout.contains("not lent"), "{ended}");
+}
+
+#[test]
 fn nearly_full_stores_get_room_for_coding() {
     let cluster = &mut start(&[1, 2, 3], 3);
     cluster.torusctl("volume create db 1MiB --cold-code 2+1").success();

@@ -54,8 +54,8 @@ fn missing_copies_get_room() {
     add_disk_of(cluster, 2, "32MiB");
     follow(cluster, "blocks-on-one-host", words, |cluster, _| add_disk_of(cluster, 2, "128MiB"));
 
-    add_disk_of(cluster, 3, "32MiB");
     cluster.torusctl("ring set-replication 3").success();
+    add_disk_of(cluster, 3, "32MiB");
     follow(cluster, "copies-missing", words, |cluster, _| add_disk_of(cluster, 3, "128MiB"));
 }
 
@@ -117,4 +117,36 @@ fn lost_pieces_are_repaired_from_a_backup() {
     cluster.restart_all();
     follow_command(cluster, "pieces-missing", "volume repair");
     cluster.assert_filled("db", 2, "d");
+}
+
+#[test]
+fn a_disk_that_was_given_up_brings_its_data_back() {
+    let cluster = &mut start_with_one_voter(&[1, 2], 1);
+    cluster.torusctl("cluster set home none").success();
+    cluster.fill("db", 12, "d");
+    cluster.stop(1);
+    cluster.torusctl("peer remove 127.0.0.2:all --force --lose-data").success();
+    follow(cluster, "data-damaged", "to get its blocks back", |cluster, message| {
+        cluster.restart(1);
+        wait_until("the daemon knows that it was removed", BOUND, || {
+            let log = cluster.said(1);
+            if log.contains("was removed from the cluster") { Ok(()) } else { Err(log) }
+        });
+        // The order must go to a member, although the removed daemon knows more addresses.
+        let repair = cluster.torusctl("volume repair db");
+        assert!(repair.to_string().contains("This is still lost"), "{repair}");
+        cluster.torusctl(command(message, "peer add")).success();
+    });
+    cluster.assert_filled("db", 12, "d");
+}
+
+#[test]
+fn copies_return_after_an_emergency() {
+    let cluster = &mut start_with_one_voter(&[1, 2], 2);
+    cluster.fill("db", 2, "d");
+    cluster.stop(1);
+    cluster.torusctl("peer remove 127.0.0.2:all --force").success();
+    cluster.torusctl("ring set-replication 1").success();
+    add_disk(cluster, 3, &["--class", "ssd"]);
+    follow_command(cluster, "fewer-copies", "ring set-replication 2");
 }

@@ -3,11 +3,13 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use torus_client::clock::duration;
 use torus_client::peer_name::PeerName;
 use torus_client::size::{Bytes, SizeError};
 use torus_client::volumes::settings::NewDefault;
+
+use crate::ctl::dry_run::DryRun;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -18,15 +20,38 @@ pub(crate) enum ClusterCommand {
     #[command(subcommand)]
     Set(Setting),
     /// Do not rebuild the blocks of absent peers, while hosts are stopped on purpose
-    Maintenance {
-        state: Switch,
-        /// Only for this host, or the host of this peer; its warnings are not sent either
-        #[arg(long)]
-        host: Option<PeerName>,
-        /// How long the maintenance of the host lasts [default: 1h]
-        #[arg(long = "for", value_name = "TIME", value_parser = duration, requires = "host")]
+    ///
+    /// With --host it is the lock for reboots: it is refused while that host is needed, and the host counts as
+    /// down until it ends.
+    Maintenance(MaintenanceArguments),
+    /// Let writers of a full cluster use half of the reserve for a while, so that files can be deleted
+    LendReserve {
+        /// How long, up to a day; 0s ends the loan [default: 15m]
+        #[arg(long = "for", value_name = "TIME", value_parser = duration)]
         time: Option<Duration>,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MaintenanceArguments {
+    pub(crate) state: Switch,
+    /// Only for this host, or the host of this peer; its warnings are not sent either
+    #[arg(long)]
+    pub(crate) host: Option<PeerName>,
+    /// How long the maintenance of the host lasts [default: 1h]
+    #[arg(long = "for", value_name = "TIME", value_parser = duration, requires = "host")]
+    pub(crate) time: Option<Duration>,
+    /// Wait until the host may stop
+    #[arg(long, requires = "host", conflicts_with = "dry_run")]
+    pub(crate) wait: bool,
+    /// How long to wait [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "wait")]
+    pub(crate) timeout: Option<Duration>,
+    /// Proceed even if stopping the host interrupts volumes; with --wait, only if waiting cannot help
+    #[arg(long, requires = "host")]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) dry_run: DryRun,
 }
 
 #[derive(Debug, Subcommand)]

@@ -6,6 +6,8 @@ use clap::{Args, Subcommand};
 use torus_blockstore::DiskClass;
 use torus_client::size::StoreSize;
 
+use crate::ctl::dry_run::DryRun;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum DiskCommand {
     /// List the disks of this host, with their services and peers, and its unused devices
@@ -38,6 +40,8 @@ pub(crate) enum DiskCommand {
         new: NewDisk,
         #[command(flatten)]
         loss: Loss,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Remove a disk of this host for good
     ///
@@ -50,6 +54,8 @@ pub(crate) enum DiskCommand {
         disk: PathBuf,
         #[command(flatten)]
         loss: Loss,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct RecoverArguments {
     /// New address of the daemon, if it has changed
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) peer_address: Option<Address>,
-    /// Use what is left of damaged metadata, without the later changes
+    /// Use what is left of damaged metadata, or go on although another member has later changes
     #[arg(long)]
     pub(crate) lose_data: bool,
     /// Do not ask for confirmation

@@ -33,7 +33,7 @@ pub(crate) struct VolumeSettings {
     /// Only volumes with this label. With several, a volume needs all.
     #[arg(long, value_name = "KEY[=VALUE]")]
     with_label: Vec<String>,
-    /// Only list what the names select, and change nothing.
+    /// Only list what the names select, and fail if the cluster would refuse the change.
     #[arg(long)]
     dry_run: bool,
 }

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use torus_client::clock::duration;
 use torus_client::peer_name::PeerName;
 
+use crate::ctl::dry_run::DryRun;
 use crate::ctl::repeat::IfExists;
 
 #[derive(Debug, Subcommand)]
@@ -21,7 +22,8 @@ pub(crate) enum PeerCommand {
     },
     /// Add peers, so that they store blocks
     ///
-    /// A daemon that waits for a cluster joins this one first.
+    /// A daemon that waits for a cluster joins this one first. So does one that was removed: it keeps its
+    /// blocks.
     Add {
         #[arg(value_name = "PEER", required_unless_present = "all_peers")]
         peers: Vec<PeerName>,
@@ -39,6 +41,8 @@ pub(crate) enum PeerCommand {
         /// Return at once; the blocks move in the background
         #[arg(long)]
         no_wait: bool,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Remove peers for good
     ///
@@ -52,11 +56,13 @@ pub(crate) enum PeerCommand {
         /// peers are left for all copies
         #[arg(long)]
         force: bool,
-        /// Proceed even if these peers held the only copy of some data; that data is lost
+        /// Proceed even if these peers held the only copy of some data; that data is lost. Only for admins
         #[arg(long, requires = "force")]
         lose_data: bool,
         #[command(flatten)]
         missing: IfExists,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Replace a peer by another: add the new one, remove the old one
     Replace {
@@ -67,13 +73,15 @@ pub(crate) enum PeerCommand {
         /// The old peer is down: copy its blocks from the other copies
         #[arg(long)]
         force: bool,
-        /// Proceed even if the old peer held the only copy of some data; that data is lost
+        /// Proceed even if the old peer held the only copy of some data; that data is lost. Only for admins
         #[arg(long, requires = "force")]
         lose_data: bool,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Check whether peers can be stopped now: exit code 0 if all volumes stay available
     ///
-    /// The name of a host means all its peers.
+    /// The name of a host means all its peers. Hosts in maintenance and sick peers count as down.
     OkToStop {
         #[arg(value_name = "PEER", required = true)]
         peers: Vec<PeerName>,
@@ -87,6 +95,8 @@ pub(crate) enum PeerCommand {
         /// The peer that gives up its vote [default: one that is down]
         #[arg(long, value_name = "PEER")]
         instead_of: Option<PeerName>,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// List the background workers of the peers, or pause, resume or run one
     Workers {
@@ -127,11 +137,15 @@ pub(crate) enum MemberCommand {
     Remove {
         #[arg(value_name = "PEER")]
         member: PeerName,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Set how many members may vote: 1, 3, 5, 7 or 9
     Voters {
         #[arg(value_name = "NUMBER")]
         number: u32,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Hand the leadership to another member
     TransferLeader {

@@ -44,7 +44,10 @@ fn every_command_is_understood() {
         ],
     );
     check("member list", expect!["Member(List)"]);
-    check("member remove 3", expect!["Member(Remove { member: Id(NodeId(3)) })"]);
+    check(
+        "member remove 3",
+        expect!["Member(Remove { member: Id(NodeId(3)), dry_run: DryRun { dry_run: false } })"],
+    );
     check("member transfer-leader", expect!["Member(TransferLeader { member: None })"]);
     check(
         "member transfer-leader 127.0.0.1:40001",
@@ -53,7 +56,10 @@ fn every_command_is_understood() {
         ]],
     );
     check("member status", expect!["Member(Status)"]);
-    check("member voters 3", expect!["Member(Voters { number: 3 })"]);
+    check(
+        "member voters 3",
+        expect!["Member(Voters { number: 3, dry_run: DryRun { dry_run: false } })"],
+    );
     check("watch", expect!["Watch(WatchArguments { kinds: [], from: None })"]);
     check(
         "watch heads lock --from 7",
@@ -68,22 +74,26 @@ fn every_command_is_understood() {
     );
     check(
         "peer drain 3 --no-wait",
-        expect!["Peer(Drain { peers: [Id(NodeId(3))], no_wait: true })"],
+        expect![
+            "Peer(Drain { peers: [Id(NodeId(3))], no_wait: true, dry_run: DryRun { dry_run: false } })"
+        ],
     );
     check(
         "peer replace 3 127.0.0.1:40003",
         expect![[
-            r#"Peer(Replace { old: Id(NodeId(3)), new: Address(Address("127.0.0.1:40003")), force: false, lose_data: false })"#
+            r#"Peer(Replace { old: Id(NodeId(3)), new: Address(Address("127.0.0.1:40003")), force: false, lose_data: false, dry_run: DryRun { dry_run: false } })"#
         ]],
     );
     check(
         "peer promote 3 --instead-of 1",
-        expect!["Peer(Promote { peer: Id(NodeId(3)), instead_of: Some(Id(NodeId(1))) })"],
+        expect![
+            "Peer(Promote { peer: Id(NodeId(3)), instead_of: Some(Id(NodeId(1))), dry_run: DryRun { dry_run: false } })"
+        ],
     );
     check(
         "peer remove 127.0.0.1:40001 --force",
         expect![[
-            r#"Peer(Remove { peers: [Address(Address("127.0.0.1:40001"))], force: true, lose_data: false, missing: IfExists { if_exists: false } })"#
+            r#"Peer(Remove { peers: [Address(Address("127.0.0.1:40001"))], force: true, lose_data: false, missing: IfExists { if_exists: false }, dry_run: DryRun { dry_run: false } })"#
         ]],
     );
     check(
@@ -93,7 +103,10 @@ fn every_command_is_understood() {
         ]],
     );
     check("ring get", expect!["Ring(Get)"]);
-    check("ring set-replication 3", expect!["Ring(SetReplication { replication: 3 })"]);
+    check(
+        "ring set-replication 3",
+        expect!["Ring(SetReplication { replication: 3, dry_run: DryRun { dry_run: false } })"],
+    );
 
     check("status", expect!["Status(StatusArguments { check: false })"]);
     check("status --check", expect!["Status(StatusArguments { check: true })"]);

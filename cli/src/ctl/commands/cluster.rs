@@ -1,49 +1,117 @@
 //! `torusctl cluster`: settings of the whole cluster.
 
+use std::time::Duration;
+
 use torus_client::Failure;
 use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
-use torus_client::cluster_settings::Change;
+use torus_client::cluster_settings::{Change, DEFAULT_LOAN, lend_reserve};
 use torus_client::metadata::Metadata;
-use torus_client::peers::maintenance;
+use torus_client::peers::maintenance::{self, Waiting};
 use torus_client::records;
 use torus_client::size::Bytes;
 use torus_client::volumes::settings::{NewDefault, describe_defaults};
-use torus_metadata::Healing;
+use torus_metadata::{Force, Healing};
 
-use crate::ctl::arguments::{ClusterCommand, HealAfter, RebuildRate, Setting, Switch};
+use crate::ctl::arguments::{
+    ClusterCommand, HealAfter, MaintenanceArguments, RebuildRate, Setting, Switch,
+};
+use crate::ctl::progress::Progress;
 use crate::report::{Report, cell};
 
 pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<Report, Failure> {
-    let before = Metadata::without_volumes(cluster).await?;
     match command {
-        ClusterCommand::Get => return Ok(report(&before)),
-        ClusterCommand::Set(setting) => change(setting).apply(cluster, &before).await?,
-        ClusterCommand::Maintenance { state: Switch::Off, time: Some(_), .. } => {
-            return Err(Failure::usage("--for applies only to 'maintenance on'"));
+        ClusterCommand::Get => Ok(report(&Metadata::without_volumes(cluster).await?)),
+        ClusterCommand::Set(setting) => {
+            let before = Metadata::without_volumes(cluster).await?;
+            change(setting).apply(cluster, &before).await?;
+            report_change(cluster, Some(&before), None).await
         }
-        ClusterCommand::Maintenance { state: Switch::On, host: Some(host), time } => {
-            maintenance::begin(cluster, &before, host, time.unwrap_or(maintenance::DEFAULT_TIME))
-                .await?;
+        ClusterCommand::Maintenance(arguments) => {
+            arguments.dry_run.run(cluster, async |cluster| maintain(cluster, arguments).await).await
         }
-        ClusterCommand::Maintenance { state: Switch::Off, host: Some(host), .. } => {
+        ClusterCommand::LendReserve { time } => {
+            let before = Metadata::without_volumes(cluster).await?;
+            lend_reserve(cluster, time.unwrap_or(DEFAULT_LOAN)).await?;
+            report_change(cluster, Some(&before), Some(loan_text)).await
+        }
+    }
+}
+
+async fn maintain(cluster: &Cluster, arguments: &MaintenanceArguments) -> Result<Report, Failure> {
+    let MaintenanceArguments { state, host, time, wait, timeout, force, .. } = arguments;
+    let for_on = [("--for", time.is_some()), ("--wait", *wait), ("--force", *force)];
+    if let Some((option, _)) =
+        for_on.iter().find(|(_, is_given)| *is_given && *state == Switch::Off)
+    {
+        return Err(Failure::usage(format!("{option} applies only to 'maintenance on'")));
+    }
+    let time = time.unwrap_or(maintenance::DEFAULT_TIME);
+    let before = Metadata::without_volumes(cluster).await;
+    let (before, warnings) = match (state, host) {
+        // It also waits for a cluster that does not answer.
+        (Switch::On, Some(host)) if *wait => {
+            let waiting =
+                Waiting { limit: timeout.unwrap_or(Duration::MAX), accepts_outage: *force };
+            let progress = Progress::idle();
+            (
+                before.ok(),
+                maintenance::begin_when_safe(cluster, host, time, waiting, &progress).await?,
+            )
+        }
+        (Switch::On, Some(host)) => {
+            let before = before?;
+            let force = Force::of(*force, false);
+            let warnings = maintenance::begin_with(cluster, &before, host, time, force).await?;
+            (Some(before), warnings)
+        }
+        (Switch::Off, Some(host)) => {
+            let before = before?;
             maintenance::end(cluster, &before, Some(host)).await?;
+            (Some(before), Vec::new())
         }
-        ClusterCommand::Maintenance { state, host: None, .. } => {
+        (_, None) => {
+            let before = before?;
             let maintenance = Some(*state == Switch::On);
             Change { maintenance, ..Change::default() }.apply(cluster, &before).await?;
+            (Some(before), Vec::new())
         }
-    }
+    };
+    let report = report_change(cluster, before.as_ref(), Some(maintenance_text)).await?;
+    let report = report.with_warnings_in_text(warnings);
+    Ok(match host.as_ref().filter(|_| *state == Switch::On) {
+        Some(host) => report.with_undo(format!("cluster maintenance off --host {host}")),
+        None => report,
+    })
+}
+
+/// The settings after a change. `text` replaces their table.
+async fn report_change(
+    cluster: &Cluster,
+    before: Option<&Metadata>,
+    text: Option<fn(&Metadata) -> String>,
+) -> Result<Report, Failure> {
     let now = Metadata::without_volumes(cluster).await?;
     let mut after = report(&now);
-    if matches!(command, ClusterCommand::Maintenance { .. }) {
-        after.text = maintenance_text(&now);
+    if let Some(text) = text {
+        after.text = text(&now);
     }
-    let has_changed = after.json != report(&before).json;
+    let has_changed = before.is_none_or(|before| after.json != report(before).json);
     if !has_changed {
         after.text += "Nothing was changed.\n";
     }
     Ok(after.with_changed(has_changed))
+}
+
+fn loan_text(metadata: &Metadata) -> String {
+    match metadata.healing.reserve_lent_until_ms {
+        None => "The reserve is not lent.\n".to_owned(),
+        Some(ms) => format!(
+            "Writers may use half of the reserve until {}. Stop what fills the volumes, delete files, \
+             and run fstrim.\n",
+            utc(ms)
+        ),
+    }
 }
 
 fn change(setting: &Setting) -> Change {
@@ -110,7 +178,8 @@ fn report(metadata: &Metadata) -> Report {
     let lines = lines.map(|(name, value)| (name.to_owned(), value)).into_iter();
     let lines = lines.chain(describe_defaults(defaults));
     let lines: String = lines.map(|(name, value)| format!("{name:18}{value}\n")).collect();
-    Report::new(format!("{lines}\n{meaning}\n"), records::cluster::settings(metadata))
+    let loan = healing.reserve_lent_until_ms.map(|_| loan_text(metadata)).unwrap_or_default();
+    Report::new(format!("{lines}\n{meaning}\n{loan}"), records::cluster::settings(metadata))
 }
 
 #[cfg(test)]
@@ -146,12 +215,10 @@ mod tests {
             after_ms: None,
             is_in_maintenance: true,
             rebuild_rate: Some(50 << 20),
-            rebuild_rate_min: None,
-            slow_peers: None,
-            balance: None,
+            ..Healing::default()
         };
         let defaults = VolumeDefaults { is_compressed: true, ..VolumeDefaults::default() };
-        expect![[r#"{"balance":true,"class":null,"cluster_name":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"history_ms":null,"home":"none","maintenance":true,"maintenance_until_ms":{},"min_rebuild_rate":null,"rebuild_rate":52428800,"slow_peers":"skip"}"#]]
+        expect![[r#"{"balance":true,"class":null,"cluster_name":null,"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":true,"heal_after_ms":null,"history_ms":null,"home":"none","maintenance":true,"maintenance_until_ms":{},"min_rebuild_rate":null,"rebuild_rate":52428800,"reserve_lent_until_ms":null,"slow_peers":"skip"}"#]]
             .assert_eq(&report(&Metadata { healing: off, defaults, ..metadata(&[]) }).json.to_string());
     }
 

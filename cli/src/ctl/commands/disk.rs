@@ -26,6 +26,7 @@ use torus_client::cluster::Cluster;
 use torus_client::{Code, Failure};
 
 use self::access::Session;
+pub(super) use self::access::use_keys_in;
 use self::host::Host;
 use self::plan::{Plan, Target};
 use crate::ctl::arguments::DiskCommand;
@@ -44,18 +45,32 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
             Plan::check(&host, &session, target, new, None).await?.carry_out().await
         }
-        DiskCommand::Replace { old, dir, new, loss } => {
+        DiskCommand::Replace { old, dir, new, loss, dry_run } => {
             let _lock = lock()?;
             let target = dir.as_deref().map(|dir| Target::of(dir, new)).transpose()?;
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
             let old = host.find(old)?;
             let target = target.unwrap_or_else(|| Target::Directory(old.dir.clone()));
-            Plan::check(&host, &session, target, new, Some((old, *loss))).await?.carry_out().await
+            let replaced = Some((old, *loss));
+            let check = async |it: &Cluster| {
+                Plan::check(&host, &session.with(it), target.clone(), new, replaced).await.map(drop)
+            };
+            match dry_run.check(&session.cluster, check).await? {
+                Some(report) => Ok(report),
+                None => {
+                    Plan::check(&host, &session, target, new, replaced).await?.carry_out().await
+                }
+            }
         }
-        DiskCommand::Remove { disk, loss } => {
+        DiskCommand::Remove { disk, loss, dry_run } => {
             let _lock = lock()?;
             let (host, session) = open(cluster, None).await?;
-            leave::remove(&host, &session, host.find(disk)?, *loss).await
+            let disk = host.find(disk)?;
+            let check = async |it: &Cluster| leave::check(&session.with(it), disk, *loss).await;
+            match dry_run.check(&session.cluster, check).await? {
+                Some(report) => Ok(report),
+                None => leave::remove(&host, &session, disk, *loss).await,
+            }
         }
     }
 }

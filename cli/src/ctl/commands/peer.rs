@@ -1,7 +1,7 @@
 //! `torusctl peer`: the daemons of the cluster, as stores of blocks and as members of the Raft group.
 
 mod blocks;
-mod results;
+pub(super) mod results;
 mod workers;
 
 use torus_client::Failure;
@@ -39,32 +39,37 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
                 if *all_peers { add::all(cluster).await } else { add::named(cluster, peers).await };
             Ok(results::added(added?, warnings))
         }
-        PeerCommand::Drain { peers, no_wait } => {
-            let drained = leave::drain(cluster, peers, !no_wait, &Progress::idle()).await?;
-            Ok(results::drained(drained, !no_wait))
+        PeerCommand::Drain { peers, no_wait, dry_run } => {
+            let drain = async |cluster: &Cluster| {
+                let drained = leave::drain(cluster, peers, !no_wait, &Progress::idle()).await?;
+                Ok(results::drained(drained, !no_wait))
+            };
+            dry_run.run(cluster, drain).await
         }
-        PeerCommand::Remove { peers, force, lose_data, missing } => {
+        PeerCommand::Remove { peers, force, lose_data, missing, dry_run } => {
             let peers = missing
                 .narrow(peers, async |it| Metadata::without_volumes(cluster).await?.find_all(it))
                 .await?;
-            let removed =
-                leave::remove(cluster, &peers, Force::of(*force, *lose_data), &Progress::idle())
-                    .await;
-            missing.accept(removed.map(results::removed))
+            let remove = async |cluster: &Cluster| {
+                let force = Force::of(*force, *lose_data);
+                let removed = leave::remove(cluster, &peers, force, &Progress::idle()).await;
+                missing.accept(removed.map(results::removed))
+            };
+            dry_run.run(cluster, remove).await
         }
-        PeerCommand::Replace { old, new, force, lose_data } => {
-            leave::replace(cluster, old, new, Force::of(*force, *lose_data), &Progress::idle())
-                .await
-                .map(results::removed)
+        PeerCommand::Replace { old, new, force, lose_data, dry_run } => {
+            let replace = async |cluster: &Cluster| {
+                let force = Force::of(*force, *lose_data);
+                leave::replace(cluster, old, new, force, &Progress::idle())
+                    .await
+                    .map(results::removed)
+            };
+            dry_run.run(cluster, replace).await
         }
         PeerCommand::LogLevel { peer, filter } => set_log_filter(cluster, peer, filter).await,
         PeerCommand::OkToStop { peers } => stop::check(cluster, peers).await.map(results::verdict),
-        PeerCommand::Promote { peer, instead_of } => {
-            let metadata = Metadata::read(cluster).await?;
-            let id = metadata.member(peer)?;
-            let other = instead_of.as_ref().map(|other| metadata.member(other)).transpose()?;
-            cluster.administer(cluster.admin.promote(id, other)).await?;
-            Ok(Report::new(format!("Peer {id} has a vote.\n"), PeerResult::Promoted { id: id.0 }))
+        PeerCommand::Promote { peer, instead_of, dry_run } => {
+            dry_run.run(cluster, async |it| promote(it, peer, instead_of.as_ref()).await).await
         }
         PeerCommand::Workers { peer, pause, resume, run, timeout } => {
             let actions = [
@@ -81,6 +86,22 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
         }
         PeerCommand::Blocks { peer, with_places } => blocks::run(cluster, peer, *with_places).await,
     }
+}
+
+async fn promote(
+    cluster: &Cluster,
+    peer: &PeerName,
+    instead_of: Option<&PeerName>,
+) -> Result<Report, Failure> {
+    let metadata = Metadata::read(cluster).await?;
+    let id = metadata.member(peer)?;
+    let other = instead_of.map(|other| metadata.member(other)).transpose()?;
+    add::promote(cluster, id, other).await?;
+    let report = Report::new(format!("Peer {id} has a vote.\n"), PeerResult::Promoted { id: id.0 });
+    Ok(match instead_of {
+        Some(other) => report.with_undo(format!("peer promote {other} --instead-of {peer}")),
+        None => report,
+    })
 }
 
 /// Works without a majority, which is when logs are needed most.

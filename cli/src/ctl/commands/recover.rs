@@ -1,10 +1,15 @@
 //! `torusctl recover`: when the majority of the voters is lost for good, a new Raft group starts with
 //! what one member has. Works on the data directory of a daemon that is stopped.
 //!
+//! It first asks the other members, and refuses while the old group could go on.
 //! The new metadata is built beside the old one and replaces it in one step; the old one is kept.
 
+mod others;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -14,6 +19,7 @@ use torus_blockstore::{OsDisk, PeerId, PeerIdentity};
 use torus_client::Failure;
 use torus_client::clock::{age, utc};
 use torus_client::records::cluster::ClusterResult;
+use torus_client::status::trends::last_activity_ms;
 use torus_client::text::count;
 use torus_metadata::OfflineMember;
 use uuid::Uuid;
@@ -57,6 +63,18 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Report, Failure>
     if !metadata.exists() {
         return Err(RecoverError::NoDataDir { dir: dir.clone() }.into());
     }
+    let owner = Owner::of(dir, &metadata).map_err(|source| io_error(dir, source))?;
+    let result = recover(arguments, &metadata, &owner).await;
+    owner.take_new_files(dir).map_err(|source| io_error(dir, source))?;
+    result
+}
+
+async fn recover(
+    arguments: &RecoverArguments,
+    metadata: &Path,
+    owner: &Owner,
+) -> Result<Report, Failure> {
+    let dir = &arguments.data_dir;
     // Keeps a daemon from starting meanwhile, and is refused while one runs.
     let identity = PeerIdentity::open(OsDisk::shared(), dir, PeerId(Uuid::new_v4()))?;
     if identity.lacks_blocks()? {
@@ -64,12 +82,15 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Report, Failure>
     }
     // Reading the log changes its files, so a copy is read.
     let copy = scratch(dir, "reading")?;
-    let changed = copy_all(&metadata, copy.path()).map_err(|source| io_error(&metadata, source))?;
-    let changed_ms = changed.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    let changed_ms = u64::try_from(changed_ms).unwrap_or(u64::MAX);
-    let (member, damage) = read(copy.path(), &metadata, arguments.lose_data).await?;
+    let changed = copy_all(metadata, copy.path()).map_err(|source| io_error(metadata, source))?;
+    let written_ms = changed.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let written_ms = u64::try_from(written_ms).unwrap_or(u64::MAX);
+    let (member, damage) = read(copy.path(), metadata, arguments.lose_data).await?;
     drop(copy);
     identity.check_cluster(member.cluster())?;
+    others::check(dir, &member, damage.is_some(), arguments.lose_data).await?;
+    // Metadata of the first levels records no times.
+    let changed_ms = last_activity_ms(member.state()).unwrap_or(written_ms);
     let known = member.address().map(str::to_owned);
     let given = arguments.peer_address.as_ref().map(ToString::to_string);
     let address = given.or(known).ok_or(RecoverError::NoAddress)?;
@@ -82,15 +103,15 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Report, Failure>
     let building = scratch(dir, "recovering")?;
     let new = building.path().join("metadata");
     let founded = member.found(&new, &address, identity.peer()).await?;
+    owner.take(&new).map_err(|source| io_error(&new, source))?;
     let unique = Uuid::new_v4().simple().to_string();
     let kept = dir.join(format!("metadata.generation-{former}-{}", &unique[..8]));
-    replace_dir(&metadata, &new, &kept).map_err(|source| io_error(&metadata, source))?;
+    replace_dir(metadata, &new, &kept).map_err(|source| io_error(metadata, source))?;
     let text = format!(
         "Cluster {} continues as generation {}, with peer {} ({address}) as its only member.\n\
          The former metadata is kept in {}.\n\
-         To do: start this daemon as before. Start the other daemons with --join {address}, after moving \
-         their folder 'metadata' away unless it is damaged: they keep their blocks. Run 'torusctl peer remove --force' \
-         for those that are gone.\n",
+         To do: start this daemon as before. Then start each of the others that still works as it is: it says \
+         whether it has later changes, and how it joins. Run 'torusctl peer remove --force' for those that are gone.\n",
         founded.cluster,
         founded.generation,
         founded.node,
@@ -131,6 +152,41 @@ async fn read(
     Ok((member, Some(warning)))
 }
 
+/// The user of the daemon. `sudo` must not leave files that the daemon cannot open.
+struct Owner {
+    user: u32,
+    group: u32,
+    /// What the data directory had at first.
+    entries: BTreeSet<PathBuf>,
+}
+
+impl Owner {
+    fn of(dir: &Path, metadata: &Path) -> io::Result<Self> {
+        let found = fs::metadata(metadata)?;
+        Ok(Self { user: found.uid(), group: found.gid(), entries: entries(dir)? })
+    }
+
+    fn take_new_files(&self, dir: &Path) -> io::Result<()> {
+        entries(dir)?.difference(&self.entries).try_for_each(|path| self.take(path))
+    }
+
+    fn take(&self, path: &Path) -> io::Result<()> {
+        let found = fs::symlink_metadata(path)?;
+        if found.is_dir() {
+            entries(path)?.iter().try_for_each(|path| self.take(path))?;
+        }
+        if found.uid() == self.user {
+            Ok(())
+        } else {
+            lchown(path, Some(self.user), Some(self.group))
+        }
+    }
+}
+
+fn entries(dir: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
+}
+
 /// A temporary folder beside the metadata.
 fn scratch(dir: &Path, purpose: &str) -> Result<TempDir, RecoverError> {
     let folder = tempfile::Builder::new().prefix(&format!("metadata.{purpose}-")).tempdir_in(dir);
@@ -168,7 +224,7 @@ fn describe(member: &OfflineMember, changed_ms: u64, address: &str) -> String {
         .collect();
     format!(
         "Cluster {}, generation {}, as member {} had it:\n\
-         \x20 last change on this disk: {} ({} ago)\n\
+         \x20 last change on this disk: {} ({} ago), by the times that the cluster has recorded\n\
          \x20 revision {}, {}; the log ends with entry {}, {} at its end not known to be committed\n\
          RECOVERING MAKES THIS DAEMON, AT {address}, THE ONLY MEMBER.\n\
          \x20 given up: {}\n\

@@ -9,8 +9,8 @@ use torus_client::peer_name::PeerName;
 use torus_client::peers::placement::{balance, plan, set_replication, set_weights};
 use torus_client::peers::rings::summary;
 use torus_client::size::Bytes;
-use torus_client::{Failure, records};
-use torus_metadata::RingMember;
+use torus_client::{Failure, checks, records};
+use torus_metadata::{Peer, Ring, RingMember};
 
 use crate::ctl::arguments::{RingCommand, Weight};
 use crate::report::{Report, cell, table};
@@ -21,14 +21,11 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
             let metadata = Metadata::read(cluster).await?;
             Ok(Report::new(describe(&metadata), records::ring(&metadata.ring)))
         }
-        RingCommand::SetReplication { replication } => {
-            let (ring, shortage) = set_replication(cluster, *replication).await?;
-            let report = Report::new(format!("{}\n", summary(&ring)), records::ring(&ring));
-            Ok(report.with_warnings_in_text(shortage))
+        RingCommand::SetReplication { replication, dry_run } => {
+            dry_run.run(cluster, async |cluster| change_copies(cluster, *replication).await).await
         }
-        RingCommand::SetWeight { weights } => {
-            let metadata = set_weights(cluster, &pairs(weights)).await?;
-            Ok(Report::new(describe(&metadata), records::ring(&metadata.ring)))
+        RingCommand::SetWeight { weights, dry_run } => {
+            dry_run.run(cluster, async |cluster| change_weights(cluster, weights).await).await
         }
         RingCommand::Plan { add, remove, weight } => {
             Ok(placement::report(&plan(cluster, add, remove, &pairs(weight)).await?))
@@ -38,6 +35,37 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
         }
         RingCommand::Explain { volume, offset } => explain::explain(cluster, volume, *offset).await,
     }
+}
+
+async fn change_copies(cluster: &Cluster, copies: u32) -> Result<Report, Failure> {
+    checks::replication(copies)?;
+    let former = cluster.ring().await?.replication;
+    let (ring, shortage) = set_replication(cluster, copies).await?;
+    let report = Report::new(format!("{}\n", summary(&ring)), records::ring(&ring));
+    let report = report.with_warnings_in_text(shortage);
+    Ok(if former == copies {
+        report
+    } else {
+        report.with_undo(format!("ring set-replication {former}"))
+    })
+}
+
+async fn change_weights(cluster: &Cluster, weights: &[Weight]) -> Result<Report, Failure> {
+    let before = cluster.ring().await?;
+    let metadata = set_weights(cluster, &pairs(weights)).await?;
+    let former_weight = |peer: &Peer| {
+        let size = |ring: &Ring| Some(ring.members.iter().find(|it| it.peer == peer.id)?.size());
+        let former = size(&before).filter(|former| Some(*former) != size(&metadata.ring))?;
+        let kibibytes = former.saturating_mul(metadata.global.block_size.into()) >> 10;
+        Some(format!(" {}={kibibytes}KiB", metadata.name_in_commands(&peer.into())))
+    };
+    let former: String = metadata.peers.iter().filter_map(former_weight).collect();
+    let report = Report::new(describe(&metadata), records::ring(&metadata.ring));
+    Ok(if former.is_empty() {
+        report
+    } else {
+        report.with_undo(format!("ring set-weight{former}"))
+    })
 }
 
 fn pairs(weights: &[Weight]) -> Vec<(PeerName, Bytes)> {

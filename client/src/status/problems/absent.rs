@@ -15,6 +15,9 @@ use crate::status::state::State;
 /// What the daemons of a host have in common when the host is the cause. The first that one of them has counts.
 static OF_HOSTS: [State; 4] = [State::Unresolved, State::Down, State::Silent, State::Unreachable];
 
+/// The time that a reboot may take. Only then is the removal of a peer advised.
+const REBOOT_MS: u64 = 600_000;
+
 /// A daemon and how it is.
 struct Seen<'a> {
     daemon: Daemon,
@@ -83,8 +86,10 @@ fn of_all(
                 let name = format!("{} (peers {peers})", hosts::name(&machine));
                 (name, handle.join(" "), state, has_left)
             }
-            None => (name_of(seen), seen.daemon.handle(), seen.state, seen.has_left),
+            None => (name_of(seen), handle_of(store, &seen.daemon), seen.state, seen.has_left),
         };
+        let is_early = store.is_some_and(|store| is_early(&store.metadata, &seen.daemon));
+        let may_remove = may_remove && !(is_early && *state == State::Down);
         let is_own = |address: &String| seen.daemon.address.as_ref() == Some(address);
         let member = group.members.iter().find(|it| is_own(&it.address));
         let problem = if store.is_some() && has_left && *state == State::Down {
@@ -102,11 +107,28 @@ fn of_all(
             problem.caused_by(machine).about(if is_host {
                 handles(together.iter().map(|it| &it.daemon))
             } else {
-                handle
+                seen.daemon.handle()
             })
         }));
     }
     problems
+}
+
+fn handle_of(store: Option<&Store>, daemon: &Daemon) -> String {
+    store.map_or_else(|| daemon.handle(), |store| store.metadata.name_in_commands(daemon))
+}
+
+/// Whether a peer that is down may just be rebooting. Without healing, nobody counts how long it has been gone.
+fn is_early(metadata: &Metadata, daemon: &Daemon) -> bool {
+    let Metadata { healing, maintenance, .. } = metadata;
+    let is_announced = daemon.host().is_some_and(|host| maintenance.contains_key(host));
+    let absent_ms = match daemon.peer().map(|peer| metadata.presence(peer)) {
+        Some(Presence::Absent { ms }) => ms,
+        Some(Presence::Present(_)) => 0,
+        Some(Presence::Unknown) | None => u64::MAX,
+    };
+    let is_recent = healing.after_ms.is_some_and(|after_ms| absent_ms < after_ms.min(REBOOT_MS));
+    healing.is_in_maintenance || is_announced || is_recent
 }
 
 /// The problem of an absent daemon, if its member shows the cause.

@@ -24,29 +24,45 @@ pub(super) fn of_hosts(group: &Group, store: &Store) -> impl Iterator<Item = Pro
         )
     });
     let votes = of_votes(&hosts, group, &store.metadata);
-    [of_placement(&store.metadata), votes, of_two_copies(&hosts, store), one_machine]
-        .into_iter()
-        .flatten()
+    let more_copies = of_fewer_copies(&hosts, store).or_else(|| of_two_copies(&hosts, store));
+    [of_placement(&store.metadata), votes, more_copies, one_machine].into_iter().flatten()
+}
+
+fn of_fewer_copies(hosts: &Hosts<'_>, store: &Store) -> Option<Problem> {
+    let Metadata { ring, sacrifices, .. } = &store.metadata;
+    let wanted = sacrifices.copies?;
+    let usable = Bytes(usable_with(hosts, store, wanted)?);
+    let now = ring.replication;
+    Some(ProblemCode::FewerCopies.problem(format!(
+        "blocks have had only {} since an emergency, and the cluster can hold {wanted} again: run \
+         'torusctl ring set-replication {wanted}', which leaves {usable} usable; to keep {now}, set \
+         that number once more",
+        count(now, "copy"),
+    )))
+}
+
+/// The usable space with so many copies, if the cluster is well and has the hosts and the room for them.
+fn usable_with(hosts: &Hosts<'_>, store: &Store, copies: u32) -> Option<u64> {
+    let Store { metadata, peers, .. } = store;
+    let has_places =
+        metadata.ring.members.len() >= copies as usize && hosts.sharing(copies).is_none();
+    let usable = usable_in(metadata, &metadata.ring, &Layout::anywhere(copies));
+    // From four fifths on, the trash is purged early.
+    let has_room = peers.used / u64::from(metadata.ring.replication) < usable / 5 * 4;
+    (has_places && has_room && are_all_up(store)).then_some(usable)
 }
 
 /// A cluster that began with two hosts keeps two copies when it grows.
 fn of_two_copies(hosts: &Hosts<'_>, store: &Store) -> Option<Problem> {
-    let Store { metadata, peers, .. } = store;
+    let metadata = &store.metadata;
     // Whoever has chosen an erasure code has weighed space against safety.
     let is_default = metadata.ring.replication == 2 && metadata.codings().is_empty();
     let storing = hosts.storing().len();
-    if !is_default || storing < 3 || !are_all_up(store) || hosts.sharing(3).is_some() {
-        return None;
-    }
-    let then = usable_in(metadata, &metadata.ring, &Layout::anywhere(3));
-    // From four fifths on, the trash is purged early.
-    (peers.used / 2 < then / 5 * 4).then(|| {
-        ProblemCode::ThirdCopyPossible.problem(format!(
-            "blocks have 2 copies, so only one is left while a host is down, and {storing} hosts \
-             could hold 3: run 'torusctl ring set-replication 3', which leaves {} usable",
-            Bytes(then)
-        ))
-    })
+    let usable = Bytes(usable_with(hosts, store, 3).filter(|_| is_default && storing >= 3)?);
+    Some(ProblemCode::ThirdCopyPossible.problem(format!(
+        "blocks have 2 copies, so only one is left while a host is down, and {storing} hosts could \
+         hold 3: run 'torusctl ring set-replication 3', which leaves {usable} usable"
+    )))
 }
 
 /// A ring that puts two copies on one host.

@@ -95,16 +95,22 @@ fn of_peer(store: &Store, row: &Row) -> Option<Problem> {
             || volumes.iter().any(|it| it.layout(&store.metadata.ring).admits(class.as_ref()));
         return of_fill(row, &name).filter(|_| !is_cold || is_written());
     }
+    let handle = store.metadata.name_in_commands(&row.daemon);
+    let is_awaited = |other: &Row| other.member && !other.state.is_running();
+    let delay = match store.peers.peers.iter().any(is_awaited) {
+        true => ", which waits for the peers that are down",
+        false => "",
+    };
     match row.used {
         // If the ring is empty, that is one problem for all of them.
         _ if !row.stores_blocks() || store.metadata.ring.members.is_empty() => None,
         Some(used @ 1..) => Some(ProblemCode::PeerDraining.problem(format!(
-            "{name} is being drained: keep it running until its last {} have moved",
+            "{name} is being drained: keep it running until its last {} have moved{delay}, or undo \
+             that with 'torusctl peer add {handle}'",
             Bytes(used)
         ))),
         _ => Some(ProblemCode::PeerUnused.problem(format!(
-            "{name} stores no blocks: run 'torusctl peer add {}' to use it",
-            row.daemon.handle()
+            "{name} stores no blocks: run 'torusctl peer add {handle}' to use it"
         ))),
     }
 }

@@ -50,8 +50,8 @@ fn a_ring_with_too_few_peers_has_too_few_copies() {
     expect![[r#"
         no-quorum: the leader has no majority: start peers until 2 of 2 voters are up; if they are gone for good, see 'torusctl recover --help'
         too-few-peers: 2 copies of each block need 2 peers, but 1 peer can store them: add peers, or run 'torusctl ring set-replication 1'
-        peer-down: peer 2 (127.0.0.1:40002) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 2 --force'
-        peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 3 --force'"#]].assert_eq(&lines(&found));
+        peer-down: peer 2 (127.0.0.1:40002) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40002 --force'
+        peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'"#]].assert_eq(&lines(&found));
 }
 
 #[test]
@@ -76,9 +76,9 @@ fn peers_that_leave_are_no_reason_to_worry() {
     found.extend(find(&group, Some(&store)));
     assert_eq!(Severity::of(&found), Severity::Notice);
     expect![[r#"
-        peer-draining: peer 3 (127.0.0.1:40003) is being drained: keep it running until its last 5.0 GiB have moved
+        peer-draining: peer 3 (127.0.0.1:40003) is being drained: keep it running until its last 5.0 GiB have moved, or undo that with 'torusctl peer add 127.0.0.1:40003'
         overprovisioned: the volumes can grow to 20.0 GiB, and the peers have room for 19.0 GiB: add disks before they are full
-        peer-unused: peer 3 (127.0.0.1:40003) stores no blocks: run 'torusctl peer add 3' to use it
+        peer-unused: peer 3 (127.0.0.1:40003) stores no blocks: run 'torusctl peer add 127.0.0.1:40003' to use it
         overprovisioned: the volumes can grow to 20.0 GiB, and the peers have room for 19.0 GiB: add disks before they are full"#]].assert_eq(&lines(&found));
 }
 
@@ -144,7 +144,7 @@ fn during_an_upgrade_the_peers_name_damaged_volumes() {
         let work = store.peers.peers[row].work.as_mut().unwrap();
         (work.damaged_volume, work.damaged_blocks) = (Some(volume), blocks);
     }
-    expect!["data-damaged: volume disk is unavailable, as no peer that is up has an intact copy of some blocks: start the peers that are down, or restore the data from a backup; 'torusctl scrub --volume disk' says which bytes"].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
+    expect!["data-damaged: volume disk is unavailable, as no peer that is up has an intact copy of some blocks: restore the data from a backup; 'torusctl scrub --volume disk' says which bytes"].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
 }
 
 #[test]
@@ -454,7 +454,7 @@ fn the_last_peer_names_the_way_out() {
         peers-lost: volumes need 2 peers for 3 copies, and only 1 peer can store blocks: add a peer, or run 'torusctl ring set-replication 1'
         peer-down: peer 2 (b:40002) has left the cluster, but is still listed: it can be forgotten when volumes can be written again"#]].assert_eq(&lines(&find(&group, Some(&store))));
     store.metadata.ring.replication = 1;
-    expect!["peer-down: peer 2 (b:40002) has left the cluster, but is still listed: run 'torusctl peer remove 2 --force' again to forget it; if it remains listed, a volume may have its last writes only there, and --lose-data gives them up"].assert_eq(&lines(&find(&group, Some(&store))));
+    expect!["peer-down: peer 2 (b:40002) has left the cluster, but is still listed: run 'torusctl peer remove b:40002 --force' again to forget it; if it remains listed, a volume may have its last writes only there, and --lose-data gives them up"].assert_eq(&lines(&find(&group, Some(&store))));
 }
 
 #[test]

@@ -9,6 +9,8 @@ use torus_metadata::{FeatureLevel, Gap, Loss, Volume, VolumeState};
 use super::classes::names;
 use super::sickness::shunned_by;
 use super::{Problem, ProblemCode};
+use crate::advice::readmission;
+use crate::clock::utc;
 use crate::metadata::{Daemon, Metadata};
 use crate::peers::rings::too_small;
 use crate::status::causes::{demand, describe, extent};
@@ -146,14 +148,17 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
     };
     let awaited = metadata.peers.iter().filter(|peer| awaited.contains(&peer.id) && helps(peer.id));
     let awaited: Vec<_> = awaited.map(Daemon::from).collect();
+    let drained = unused_peers(store, all[0].0);
     let (name, home) = (&all[0].0.name, at_home(store, all[0].0));
     match cause {
         Cause::NoSpace if !home.is_empty() => format!(
-            "add disks{home}, delete data there, or run 'torusctl volume set {name} --home HOST'"
+            "add disks{home}, delete data there, or run 'torusctl volume set {name} --home HOST'{}",
+            quick_room(metadata, all[0].0)
         ),
         Cause::NoSpace => format!(
-            "add disks{}, start the full peers with a larger --size, or delete volumes and snapshots",
-            of_class(" of the class ", &all[0].0.layout(&metadata.ring))
+            "add disks{}, start the full peers with a larger --size, or delete volumes and snapshots{}",
+            of_class(" of the class ", &all[0].0.layout(&metadata.ring)),
+            quick_room(metadata, all[0].0)
         ),
         Cause::Stalled => {
             let client = all[0].0.user().unwrap_or("the client");
@@ -174,6 +179,11 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
             "{}, or give up these writes with 'torusctl volume cut-log {name}'",
             return_of(store, &awaited)
         ),
+        Cause::TooFewUp { .. } if !drained.is_empty() => {
+            let start =
+                (!awaited.is_empty()).then(|| format!(", or {}", return_of(store, &awaited)));
+            format!("run 'torusctl peer add {}'{}", drained.join(" "), start.unwrap_or_default())
+        }
         _ if !awaited.is_empty() && cause.stops_work() => return_of(store, &awaited),
         Cause::TooFewUp { .. } if !home.is_empty() => format!("start or add a peer{home}"),
         Cause::TooFewUp { class: Some(_), .. } => {
@@ -191,12 +201,52 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
             })
         }
         _ => {
+            let start = (!are_all_up(store)).then_some("start the peers that are down, or ");
+            let offer = readmission(&metadata.sacrifices).map(|offer| format!("; {offer}"));
             format!(
-                "start the peers that are down, or restore the data from a backup; \
-             'torusctl scrub --volume {name}' says which bytes"
+                "{}restore the data from a backup; 'torusctl scrub --volume {name}' says which bytes{}",
+                start.unwrap_or_default(),
+                offer.unwrap_or_default()
             )
         }
     }
+}
+
+/// The running peers outside of the ring that could store this volume. Adding them undoes a drain.
+fn unused_peers(store: &Store, volume: &Volume) -> Vec<String> {
+    let layout = volume.layout(&store.metadata.ring);
+    let rows = store.peers.peers.iter().filter(|row| {
+        let class = row.class.as_ref().and_then(|class| class.parse().ok());
+        let is_home = layout.only_host().is_none_or(|host| row.host.as_deref() == Some(host));
+        row.is_up()
+            && !row.member
+            && row.stores_blocks()
+            && layout.admits(class.as_ref())
+            && is_home
+    });
+    rows.map(|row| store.metadata.name_in_commands(&row.daemon)).collect()
+}
+
+/// The ways out of a full cluster that need no hardware, and delete no volume.
+fn quick_room(metadata: &Metadata, volume: &Volume) -> String {
+    let mut ways = match metadata.healing.reserve_lent_until_ms {
+        _ if metadata.level < FeatureLevel::ADMISSION => String::new(),
+        None => {
+            "; to delete files in a volume, run 'torusctl cluster lend-reserve' first".to_owned()
+        }
+        Some(ms) => {
+            format!("; the reserve is lent until {}, so delete files and run fstrim now", utc(ms))
+        }
+    };
+    let fewer = volume.copies(&metadata.ring) - 1;
+    let command = match volume.block_spec.copies() {
+        Some(_) => format!("volume set {} --replication {fewer}", volume.name),
+        None => format!("ring set-replication {fewer}"),
+    };
+    ways.extend(
+        (fewer > 0).then(|| format!("; 'torusctl {command}' frees space at the cost of a copy")),
+    );
+    ways
 }
 
 /// How to get these peers back. One whose store has failed is still running.
@@ -240,7 +290,12 @@ fn of_losses(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem> {
             ProblemCode::PiecesMissing
                 .problem(format!("too few pieces are left of {blocks}: {task}"))
         });
-    first.chunks(1).chain([rest]).filter_map(of_damaged).chain(of_pieces).collect()
+    let of_volumes = first.chunks(1).chain([rest]).filter_map(of_damaged);
+    let mut problems: Vec<_> = of_volumes.chain(of_pieces).collect();
+    if let Some(offer) = readmission(&store.metadata.sacrifices) {
+        problems.iter_mut().for_each(|problem| problem.message += &format!("; {offer}"));
+    }
+    problems
 }
 
 fn of_damaged(damaged: &[(&Volume, &Loss)]) -> Option<Problem> {

@@ -139,6 +139,7 @@ proptest! {
                 revision,
                 healing: Healing::default(),
                 defaults: values::defaults(),
+                sacrifices: Some(crate::model::Sacrifices { copies: Some(3), peers: Vec::new() }),
             },
             Answer::Volumes { trash: Vec::new(), volumes, last_volume_id, lost: vec![4..=9, 12..=12], revision },
             Answer::Volume { volume: Some(volume), revision },

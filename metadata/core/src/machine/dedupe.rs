@@ -48,6 +48,10 @@ impl ResponseCache {
         }
     }
 
+    pub(crate) fn has(&self, request: RequestId) -> bool {
+        self.clients.get(&request.client).is_some_and(|last| request.sequence <= last.sequence)
+    }
+
     /// Stores the response to the request at `index` of the log.
     pub(crate) fn insert(&mut self, index: u64, request: RequestId, response: &Response) {
         let RequestId { client, sequence } = request;

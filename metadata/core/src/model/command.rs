@@ -12,7 +12,7 @@ use super::{
     Step, StoreReport, Task, Token, TokenId, Transaction, VolumeDefaults, VolumeFormat,
     VolumeSetting, Window, WriterId, WriterRequestId,
 };
-use super::{Past, RingVersion, Shortening, Tenancy, WriterSite};
+use super::{ClusterSetting, FormerState, Past, RingVersion, Shortening, Tenancy, WriterSite};
 
 /// A change of the state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -532,4 +532,16 @@ pub enum Command {
     /// Lets recoveries end the log where the peers that answer have it, although that end is in doubt. Records the loss.
     #[n(120)]
     CutLog(#[n(0)] VolumeId),
+    /// Changes all of these settings, or none.
+    #[n(121)]
+    ChangeCluster(#[n(0)] Vec<ClusterSetting>),
+    /// Lets writers use half of each store's reserve until a time, in milliseconds since 1970. `None` ends that.
+    #[n(122)]
+    LendReserve(#[n(0)] Option<u64>),
+    /// Accepts the ring's number of copies for good, unless the emergency that has lowered it still lasts.
+    #[n(123)]
+    KeepCopies,
+    /// Records what a member of the former generation knows beyond the fork; returns that.
+    #[n(124)]
+    ReportFormerState(#[n(0)] Box<FormerState>),
 }

@@ -49,6 +49,10 @@ pub struct Healing {
     /// Whether ring changes correct the weights; `None` is the default, true. In a command, `None` keeps the setting.
     #[n(5)]
     pub balance: Option<bool>,
+    /// Until when writers may use half of the reserve, in milliseconds since 1970. Only
+    /// [`LendReserve`](crate::Command::LendReserve) changes it. It is here because all views follow these settings.
+    #[n(6)]
+    pub reserve_lent_until_ms: Option<u64>,
 }
 
 /// What a writer does if a peer is slow, and no other can take its place.
@@ -98,6 +102,7 @@ impl Healing {
             rebuild_rate_min: new.rebuild_rate_min.or(self.rebuild_rate_min).filter(|it| *it > 0),
             slow_peers: new.slow_peers.or(self.slow_peers),
             balance: new.balance.or(self.balance),
+            reserve_lent_until_ms: self.reserve_lent_until_ms,
             ..new
         }
     }
@@ -112,6 +117,7 @@ impl Default for Healing {
             rebuild_rate_min: None,
             slow_peers: None,
             balance: None,
+            reserve_lent_until_ms: None,
         }
     }
 }

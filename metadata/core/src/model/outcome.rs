@@ -3,7 +3,9 @@
 use minicbor::{Decode, Encode};
 use torus_blockstore::{Epoch, INodeIndex};
 
-use super::{NodeId, Refusal, Revision, SessionId, SnapshotId, Volume, WriterRequestId};
+use super::{
+    LaterChanges, NodeId, Refusal, Revision, SessionId, SnapshotId, Volume, WriterRequestId,
+};
 
 /// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -37,6 +39,8 @@ pub enum Outcome {
     Requested(#[n(0)] WriterRequestId),
     #[n(8)]
     Stamp(#[n(0)] u64),
+    #[n(9)]
+    LaterChanges(#[n(0)] LaterChanges),
 }
 
 /// The state machine's response to a command: the same on every member.

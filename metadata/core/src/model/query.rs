@@ -10,7 +10,8 @@ use torus_blockstore::VolumeId;
 use crate::model::healing::{Healing, Maintenance};
 use crate::model::{
     AuditEntry, FeatureLevel, GlobalMetadata, Group, Incident, IssuedCredentials, Peer, Record,
-    Revision, Ring, RingVersion, Session, SnapshotId, Table, Token, Volume, VolumeDefaults,
+    Revision, Ring, RingVersion, Sacrifices, Session, SnapshotId, Table, Token, Volume,
+    VolumeDefaults,
 };
 
 /// A query of the state.
@@ -85,6 +86,8 @@ pub enum Answer {
         name: Option<String>,
         #[n(8)]
         maintenance: Option<Maintenance>,
+        #[n(9)]
+        sacrifices: Option<Sacrifices>,
     },
     /// `lost`: IDs that a former generation may have assigned to volumes that are not known here.
     #[n(1)]

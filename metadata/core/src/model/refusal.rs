@@ -5,7 +5,7 @@ mod reasons;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{DiskClass, Epoch, ErasureCode, VolumeId};
 
-use crate::model::{FeatureLevel, RingVersion};
+use crate::model::{FeatureLevel, Objection, RingVersion};
 pub use reasons::REASONS;
 pub use reasons::{Reason, ReasonKind};
 
@@ -271,6 +271,10 @@ pub enum Refusal {
         #[n(0)]
         name: String,
     },
+    /// It comes from the leader's admission check, not from the state machine.
+    #[error(transparent)]
+    #[n(46)]
+    NotAdmitted(#[n(0)] Box<Objection>),
 }
 
 fn too_wide(

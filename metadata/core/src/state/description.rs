@@ -21,6 +21,8 @@ pub(crate) struct Description<'a> {
     pub(crate) action: Action,
     /// Whether it can remove the last reason for keeping a retired volume or snapshot.
     pub(crate) may_release: bool,
+    /// Whether it can cost availability or data.
+    pub(crate) needs_admission: bool,
     audit: Option<AuditText<'a>>,
 }
 
@@ -122,7 +124,15 @@ fn volumes<'a>(
 ) -> Row {
     let level = FeatureLevel(level);
     let volumes = ids.into_iter().copied().collect();
-    Row(Description { level, sender, volumes, action, may_release: false, audit: None })
+    Row(Description {
+        level,
+        sender,
+        volumes,
+        action,
+        may_release: false,
+        needs_admission: false,
+        audit: None,
+    })
 }
 
 impl Row {
@@ -133,6 +143,15 @@ impl Row {
 
     fn releases_if(self, may_release: bool) -> Self {
         Self(Description { may_release, ..self.0 })
+    }
+
+    /// Sets [`Description::needs_admission`].
+    fn risky(self) -> Self {
+        self.risky_if(true)
+    }
+
+    fn risky_if(self, needs_admission: bool) -> Self {
+        Self(Description { needs_admission, ..self.0 })
     }
 
     /// For what clients and daemons do all the time.

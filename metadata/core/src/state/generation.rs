@@ -52,6 +52,7 @@ pub(super) fn seconds(now_ms: u64) -> u64 {
 impl State {
     /// Turns this into the state of the next generation, at `now_ms`, in milliseconds since 1970.
     pub(crate) fn begin_generation(&mut self, now_ms: u64) {
+        self.note_fork(now_ms);
         let seconds = seconds(now_ms);
         let sessions: Vec<_> = self.sessions.keys().copied().collect();
         // No events are needed: whoever watched the former group has to list everything again.

@@ -16,6 +16,12 @@ impl State {
         Change::nothing()
     }
 
+    /// The time of the newest incident or change by a user, in milliseconds since 1970.
+    pub fn last_event_ms(&self) -> Option<u64> {
+        let incident = self.incidents.back().map(|(_, incident)| incident.at_ms);
+        incident.max(self.audit.back().map(|entry| entry.at_ms))
+    }
+
     pub(super) fn incidents_after(&self, after: u64) -> Answer {
         let start = self.incidents.partition_point(|(number, _)| *number <= after);
         let incidents = self.incidents.range(start..).cloned().collect();

@@ -55,6 +55,7 @@ impl State {
         if self.peers.get(&peer.id) == Some(&peer) {
             return Change::nothing();
         }
+        self.note_return(peer.id);
         self.peers.insert(peer.id, peer.clone());
         Change::done(vec![Event::PeerChanged(peer)])
     }
@@ -98,7 +99,9 @@ impl State {
     }
 
     fn forget_peer(&mut self, peer: PeerId) -> Result<Change, Refusal> {
-        self.peers.remove(&peer);
+        if let Some(removed) = self.peers.remove(&peer) {
+            self.note_removal(removed);
+        }
         self.nodes.remove(&peer);
         if let Some(stamps) = &mut self.stamps {
             stamps.remove(&peer);

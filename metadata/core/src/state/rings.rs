@@ -25,6 +25,7 @@ impl State {
                 member.size.or_else(|| former.filter(|it| it.weight == member.weight)?.size);
         }
         ring.take_classes(|peer| self.peers.get(&peer));
+        self.note_replication(&ring);
         let mut events = self.rename_homes(&ring);
         events.push(self.replace_ring(ring));
         Change::done(events)

@@ -9,6 +9,7 @@ use crate::model::{Command, FeatureLevel};
 
 mod classes;
 mod clones;
+mod cluster_settings;
 mod compaction;
 mod compression;
 mod feeds;
@@ -23,6 +24,7 @@ mod owners;
 mod random;
 mod requests;
 mod retirement;
+mod sacrifices;
 mod script;
 mod snapshots;
 mod trash;

@@ -59,6 +59,7 @@ impl LeaderTimers {
                 )
             })
             .or_else(|| state.next_maintenance_command(now_ms))
+            .or_else(|| state.next_reserve_command(now_ms))
             .or_else(|| {
                 self.history_rests.unless_resting(state, &mut self.history, |state, uncounted| {
                     state.next_history_command(uncounted, now_ms)

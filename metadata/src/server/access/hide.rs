@@ -6,7 +6,7 @@ use torus_metadata_core::access::controls;
 use uuid::Uuid;
 
 use super::limited;
-use crate::model::{Answer, Applied, Event, Outcome, ProtectedKey, Volume};
+use crate::model::{Answer, Applied, Event, Objection, Outcome, ProtectedKey, Refusal, Volume};
 use crate::rpc::Reply;
 use crate::service::WatchItem;
 
@@ -48,8 +48,24 @@ pub(crate) fn hide_from_reply(caller: &Caller, reply: &mut Reply) {
         (Reply::HealthReports(symptoms), Some(user)) => {
             symptoms.complaints.retain(|it| sees(user, it.volume))
         }
+        (Reply::Objections(Ok(objections)), Some(user)) => {
+            objections.iter_mut().for_each(|objection| hide_from_objection(user, objection));
+        }
+        (Reply::Response(Err(Refusal::NotAdmitted(objection))), Some(user)) => {
+            hide_from_objection(user, objection);
+        }
         (Reply::Activity(_) | Reply::HealthReports(_), None)
-        | (Reply::Response(_) | Reply::KeptAlive(_), _) => {}
+        | (Reply::Response(_) | Reply::KeptAlive(_) | Reply::Objections(_) | Reply::Pending, _) => {
+        }
+    }
+}
+
+/// The objection stays, as the verdict must not depend on who asks.
+fn hide_from_objection(user: &User, objection: &mut Objection) {
+    if !objection.volumes.iter().all(|volume| sees(user, *volume)) {
+        objection.volumes.retain(|volume| sees(user, *volume));
+        objection.reason = "it would stop volumes that these credentials cannot see".to_owned();
+        objection.advice = "ask an operator of the cluster".to_owned();
     }
 }
 

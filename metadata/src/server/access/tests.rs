@@ -12,10 +12,10 @@ use super::hide::hide;
 use super::*;
 use crate::fixtures;
 use crate::model::{
-    Answer, Command, Event, FeatureLevel, IssuedCredentials, RequestId, SessionId, SnapshotId,
-    Task, Token, VolumeSetting, WriterRequestId,
+    Answer, Command, Event, FeatureLevel, IssuedCredentials, Objection, ObjectionKind, RequestId,
+    SessionId, SnapshotId, Task, Token, VolumeSetting, WriterRequestId,
 };
-use crate::rpc::Freshness;
+use crate::rpc::{Freshness, Reply};
 use crate::service::WatchItem;
 
 const ID: Uuid = Uuid::from_u128(7);
@@ -36,7 +36,7 @@ fn state() -> State {
 }
 
 fn execute(command: Command) -> Call {
-    Call::Execute(RequestId { client: ID, sequence: 1 }, command, None)
+    Call::Execute(RequestId { client: ID, sequence: 1 }, command, None, None)
 }
 
 fn volume(id: u64) -> VolumeId {
@@ -157,7 +157,7 @@ fn clients_end_only_their_own_sessions() {
     let mut open = |caller: &Caller| {
         let mut call = execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000 });
         authorize(&state, caller, &mut call).unwrap();
-        let Call::Execute(_, command, None) = call else { panic!("{call:?}") };
+        let Call::Execute(_, command, None, _) = call else { panic!("{call:?}") };
         match state.apply(command).0.unwrap().outcome {
             crate::model::Outcome::Session(session) => session,
             other => panic!("{other:?}"),
@@ -200,7 +200,7 @@ fn tokens_are_dated_by_the_daemon() {
     let token = Token { id: token, created_ms: 5, expires_ms: 15, uses: 1 };
     let mut call = execute(Command::CreateToken(token));
     authorize(&state(), &caller(Role::Admin), &mut call).unwrap();
-    let Call::Execute(_, Command::CreateToken(token), _) = call else { panic!("{call:?}") };
+    let Call::Execute(_, Command::CreateToken(token), ..) = call else { panic!("{call:?}") };
     assert!(token.created_ms >= 1_767_225_600_000, "{token:?}");
     assert_eq!(token.expires_ms - token.created_ms, 10);
 }
@@ -301,7 +301,7 @@ fn a_controller_has_only_the_volumes_of_its_name() {
         (1..).zip(duties).map(|(id, (name, duty))| with_duty(&mut state, id, name, duty)).collect();
     let mut call = execute(provision(None));
     authorize(&state, &with_stored_rights(&state, &callers[0]), &mut call).unwrap();
-    let Call::Execute(_, command, _) = call else { panic!("{call:?}") };
+    let Call::Execute(_, command, ..) = call else { panic!("{call:?}") };
     state.apply(command).0.unwrap();
 
     let tenancy = state.find_volume(volume(3)).unwrap().tenancy.clone().unwrap();
@@ -365,4 +365,35 @@ fn a_controller_has_only_the_volumes_of_its_name() {
         [&callers[1], &callers[2], &reader].map(sees_ticket),
         [Some(true), None, Some(false)]
     );
+}
+
+#[test]
+fn only_admins_give_up_data() {
+    let allowed = |call: Call| {
+        roles().map(|role| authorize(&state(), &caller(role), &mut call.clone()).is_ok())
+    };
+    let request = RequestId { client: ID, sequence: 1 };
+    let give_up = Command::RemovePeer(fixtures::peer_id(1));
+    for (force, operator) in [(Force::LoseCopies, true), (Force::LoseData, false)] {
+        let change = Call::Execute(request, give_up.clone(), None, Some(force));
+        let dry_run =
+            Call::DryRun(request, Box::new(DryRun::Command(give_up.clone())), Some(force));
+        assert_eq!([allowed(change), allowed(dry_run)], [[true, operator, false]; 2]);
+    }
+}
+
+#[test]
+fn an_objection_names_only_volumes_that_the_caller_sees() {
+    let objection = |id| Objection {
+        kind: ObjectionKind::Unsafe,
+        overruled_by: None,
+        reason: format!("this would stop volume {id}"),
+        advice: String::new(),
+        volumes: vec![volume(id)],
+    };
+    let mut reply = Reply::Objections(Ok(vec![objection(1), objection(2)]));
+    hide_from_reply(&caller(Role::Client([(1, Access::Write)].into())), &mut reply);
+    let Reply::Objections(Ok(shown)) = reply else { panic!() };
+    assert_eq!(shown[0], objection(1));
+    assert_eq!((shown[1].volumes.len(), shown[1].reason.contains('2')), (0, false));
 }

@@ -192,6 +192,8 @@ fn peers(answers: &Answers) {
          cluster set cold-code off
          cluster set home none
          cluster set cold-after 3d
+         cluster lend-reserve
+         cluster lend-reserve --for 0s
          cluster maintenance on
          cluster get",
     );
@@ -235,8 +237,11 @@ fn membership(answers: &Answers) {
          peer add 2
          peer promote 2
          member transfer-leader 2
-         peer replace 2 3
-         peer drain 3
+         peer replace 2 3",
+    );
+    site.record_as("With --dry-run, for changes of the cluster", "peer drain 3 --dry-run");
+    site.script(
+        "peer drain 3
          peer remove 3",
     );
 }

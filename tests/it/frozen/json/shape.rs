@@ -53,7 +53,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "limits.iops", "limits.bytes_per_second", "burst_ms", "stores[].bytes_per_second",
         "latency_micros", "last_ms", "copy_ms", "backup_ms", "verified_ms", "verify_every_ms",
         "lock_for_ms", "as_of_ms", "locked_until_ms", "delivered_ms", "last_error_age_ms", "last_success_age_ms",
-        "state_since_ms", "hosts_may_fail", "history_ms",
+        "state_since_ms", "reserve_lent_until_ms", "hosts_may_fail", "history_ms",
         "Web page:volumes[].iops", "throughput", "latency",
     ]),
     ("string", &[

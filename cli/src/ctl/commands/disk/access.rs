@@ -42,6 +42,10 @@ impl Session {
         Ok(Self { cluster: cluster.at(&members), metadata })
     }
 
+    pub(super) fn with(&self, cluster: &Cluster) -> Self {
+        Self { cluster: cluster.at(&cluster.addresses), metadata: self.metadata.clone() }
+    }
+
     /// The keys that a new daemon needs; `None` in an insecure cluster.
     pub(super) async fn keys(&self) -> Result<Option<String>, Failure> {
         if is_plain() {
@@ -77,6 +81,15 @@ pub(super) async fn connect(
         Err(failure) if keys.is_empty() && !is_plain() => Err(without_key(&failure)),
         Err(failure) => Err(failure),
     }
+}
+
+/// Secures the connections of this process as the daemon of this data directory does. One without keys is insecure.
+pub(in crate::ctl::commands) fn use_keys_in(dir: &Path) -> Result<(), Failure> {
+    secure_process(match super::directory::keys(dir) {
+        Some(keys) => Security::Tls(admin_client(&[keys])?),
+        None => Security::Plain,
+    });
+    Ok(())
 }
 
 fn without_key(failure: &Failure) -> Failure {

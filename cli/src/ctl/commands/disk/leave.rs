@@ -33,6 +33,13 @@ pub(super) async fn remove(
     Ok(report(disk, None, to_do, DiskChange::default()))
 }
 
+/// Fails if [`remove`] would be refused now. It changes nothing.
+pub(super) async fn check(session: &Session, disk: &Disk, loss: Loss) -> Result<(), Failure> {
+    is_up(session, disk, loss).await?;
+    let Some(peer) = &disk.peer else { return Ok(()) };
+    leave::check_removal(&session.cluster, &[name_of(peer)?], loss.into()).await
+}
+
 /// The disk that a new one replaces.
 #[derive(Clone, Copy)]
 pub(super) struct OldDisk<'a> {

@@ -15,7 +15,7 @@ use crate::report::Report;
 pub(super) fn added(result: Added, warnings: Vec<String>) -> Report {
     let Added { peers: added, silent, ring, shortage } = &result;
     let mut text = match &added[..] {
-        [] => "Nothing to add: these peers store blocks already.\n".to_owned(),
+        [] => "Nothing to add to the ring: these peers are members, and store blocks.\n".to_owned(),
         added => format!("Added {}: {}\n", count(added.len(), "peer"), names(added)),
     };
     if !silent.is_empty() {
@@ -31,6 +31,7 @@ pub(super) fn added(result: Added, warnings: Vec<String>) -> Report {
 
 pub(super) fn drained(Drained { peers, ring }: Drained, wait: bool) -> Report {
     let uuids = uuids(&peers);
+    let undo = add_again(&peers);
     let peers = names(peers);
     let json = PeerResult::Drained { drained: uuids, is_empty: wait, ring: records::ring(&ring) };
     if !wait {
@@ -38,12 +39,17 @@ pub(super) fn drained(Drained { peers, ring }: Drained, wait: bool) -> Report {
             "The blocks of peer {peers} are moving. Keep it running until 'torusctl peer list' shows \
              that it is empty.\n"
         );
-        return Report::new(text, json);
+        return Report::new(text, json).with_undo(undo);
     }
     let text = format!("Drained peer {peers}: no blocks are left there.\n{}\n", summary(&ring));
-    Report::new(text, json).with_next_step(
-        "'torusctl peer add' to use it again, or 'torusctl peer remove' to remove it for good",
-    )
+    let report = Report::new(text, json).with_undo(undo);
+    report.with_next_step("'torusctl peer remove' to remove it for good")
+}
+
+/// The command that takes peers back while their daemons run, also after a removal.
+pub(in crate::ctl::commands) fn add_again(peers: &[Daemon]) -> String {
+    let names = peers.iter().map(|peer| peer.address.clone().unwrap_or_else(|| peer.handle()));
+    format!("peer add {}", names.collect::<Vec<_>>().join(" "))
 }
 
 pub(super) fn removed(result: Removed) -> Report {
@@ -53,6 +59,7 @@ pub(super) fn removed(result: Removed) -> Report {
         still_listed: uuids(&listed),
         ring: records::ring(&ring),
     };
+    let undo = add_again(&peers);
     let mut text = format!("Removed peer {}.\n{}\n", names(peers), summary(&ring));
     let is_needed = !listed.is_empty();
     if is_needed {
@@ -79,7 +86,7 @@ pub(super) fn removed(result: Removed) -> Report {
         other_address
             .map(|address| format!("To do: use another peer, as in torusctl -C {address}\n")),
     );
-    Report::new(text, json).with_warnings_in_text(shortage)
+    Report::new(text, json).with_warnings_in_text(shortage).with_undo(undo)
 }
 
 pub(super) fn verdict(StopCheck { peers, reasons }: StopCheck) -> Report {
@@ -115,7 +122,7 @@ mod tests {
                 other_address: None,
                 shortage: None,
             };
-            removed(result).text.lines().last().unwrap().to_owned()
+            removed(result).text.lines().find(|line| line.starts_with("To do")).unwrap().to_owned()
         };
         expect!["To do: stop its daemon, and keep its data directory until 'torusctl status' says that the cluster is healthy"].assert_eq(&advice(Vec::new()));
         expect!["To do: keep its daemon running until then, as it may have the last writes to those volumes"].assert_eq(&advice(metadata(&[1, 2]).daemons().split_off(2)));
@@ -142,7 +149,7 @@ mod tests {
         "#]]
         .assert_eq(&report(&peers[..2], &peers[2..]).text);
         expect![[r#"
-            Nothing to add: these peers store blocks already.
+            Nothing to add to the ring: these peers are members, and store blocks.
             Blocks are stored on 2 peers, 2 copies of each.
         "#]]
         .assert_eq(&report(&[], &[]).text);

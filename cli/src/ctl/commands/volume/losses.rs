@@ -1,7 +1,9 @@
 //! `torusctl volume repair`, `cut-log` and `acknowledge-loss`, and the list of lost ranges.
 
 use torus_client::Failure;
+use torus_client::advice::readmission;
 use torus_client::cluster::Cluster;
+use torus_client::metadata::Metadata;
 use torus_client::records::volumes::VolumeResult;
 use torus_client::size::Bytes;
 use torus_client::volumes::losses::{self, LossRecord, LostRangeRecord, Repaired};
@@ -22,7 +24,9 @@ pub(super) async fn repair(cluster: &Cluster, name: &str) -> Result<Report, Fail
     text += &match left {
         None => format!("Volume {name} has all its data.\n"),
         Some(left) => {
-            format!("This is still lost:\n\n{}\n{}", list(name, left), advice(name, left))
+            let offer = readmission(&Metadata::read(cluster).await?.sacrifices);
+            let offer = offer.map(|offer| format!("First, {offer}.\n")).unwrap_or_default();
+            format!("This is still lost:\n\n{}\n{offer}{}", list(name, left), advice(name, left))
         }
     };
     Ok(Report { exit_code: left.is_some().into(), ..Report::new(text, &repaired) })

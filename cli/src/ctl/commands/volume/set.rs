@@ -2,13 +2,14 @@
 
 use torus_backup::{DayStart, Schedule};
 use torus_client::Failure;
+use torus_client::admission::dry_run;
 use torus_client::backups::schedules::{Groups, NewSchedule, NewSchedules};
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::{Schedules, VolumeResult};
 use torus_client::volumes::operations::{SettingsChange, set_schedule};
 use torus_client::volumes::settings;
 use torus_client::volumes::warning::Warned;
-use torus_metadata::Volume;
+use torus_metadata::{FeatureLevel, Volume};
 
 use crate::ctl::arguments::VolumeSettings;
 
@@ -30,6 +31,10 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
     let changes: Vec<_> =
         settings.settings.all().into_iter().chain(settings.replication.0.clone()).collect();
     let change = SettingsChange::prepare(cluster, changes).await?;
+    let can_ask = change.ring().is_some() && cluster.require(FeatureLevel::ADMISSION).await.is_ok();
+    for volume in volumes.iter().filter(|_| batch.dry_run && can_ask) {
+        dry_run(cluster, async |cluster| change.apply(cluster, volume).await).await?;
+    }
     let job = async |before: &Volume| {
         let Warned { value: volume, mut warnings } =
             change.apply(cluster, before).await.map_err(|it| {
@@ -65,14 +70,29 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
         };
         let [backups, snapshots] = [backups, snapshots].map(|new| new.as_ref().map(recorded));
         let (settings, schedules) = (settings::record(&volume), Schedules { backups, snapshots });
-        Ok(Report::new(
-            text + "\n",
-            VolumeResult::Changed { name: &volume.name, settings, schedules },
-        )
-        .with_changed(has_changed)
-        .with_warnings(warnings))
+        let result = VolumeResult::Changed { name: &volume.name, settings, schedules };
+        let report = Report::new(text + "\n", result).with_changed(has_changed);
+        Ok(with_undo(report.with_warnings(warnings), before, &volume))
     };
     batch.each("change", names, &volumes, job).await
+}
+
+/// Adds the command that brings back the former number of copies, class and home.
+fn with_undo(report: Report, before: &Volume, after: &Volume) -> Report {
+    let options = |volume: &Volume| {
+        let copies = volume.block_spec.copies().map(|copies| copies.to_string());
+        let home = if volume.follows_client() { Some("follow") } else { volume.home_host() };
+        [
+            format!(" --replication {}", copies.as_deref().unwrap_or("default")),
+            format!(" --class {}", cell(volume.classes.class.as_ref(), "any")),
+            format!(" --home {}", home.unwrap_or("none")),
+        ]
+    };
+    let changed = options(before).into_iter().zip(options(after)).filter(|(was, now)| was != now);
+    match changed.map(|(was, _)| was).collect::<String>() {
+        former if former.is_empty() => report,
+        former => report.with_undo(format!("volume set {}{former}", after.name)),
+    }
 }
 
 /// The new schedules, each with its name and its groups.

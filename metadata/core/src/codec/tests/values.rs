@@ -312,6 +312,7 @@ fn healing() -> impl Strategy<Value = Healing> {
             rebuild_rate,
             rebuild_rate_min: after_ms,
             balance: after_ms.map(|_| false),
+            reserve_lent_until_ms: rebuild_rate,
             slow_peers: after_ms.map(|_| crate::SlowPeers::Wait),
         },
     )

@@ -7,7 +7,8 @@ use torus_blockstore::{Epoch, PeerId, Size, VolumeId};
 use uuid::Uuid;
 
 use crate::model::{
-    Healing, Past, Provision, RecordEdit, Ring, Snapshot, SnapshotId, Task, VolumeDefaults,
+    ClusterSetting, Healing, Past, Provision, RecordEdit, Ring, Snapshot, SnapshotId, Task,
+    VolumeDefaults,
 };
 use crate::state::State;
 
@@ -87,6 +88,12 @@ impl AuditContext<'_> {
 
     pub(super) fn healing_changes(&self, new: Healing) -> Option<String> {
         setting_changes(&self.state.healing, &self.state.healing.changed_to(new))
+    }
+
+    pub(super) fn cluster_changes(&self, settings: &[ClusterSetting]) -> Option<String> {
+        let commands = self.state.commands_for(settings);
+        let texts = list(commands.iter().filter_map(|it| it.description().audit_text(self)));
+        (!texts.is_empty()).then_some(texts)
     }
 
     pub(super) fn default_changes(&self, new: &VolumeDefaults) -> Option<String> {

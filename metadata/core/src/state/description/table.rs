@@ -1,5 +1,5 @@
 //! The description of each command: its feature level, who may send it, the volumes that it names, the kind of access,
-//! and its text in the audit trail.
+//! whether it is risky enough for the admission check, and its text in the audit trail.
 //!
 //! Members repeat their logs after a start, so the level, the action and `releases` of a released command never change.
 
@@ -35,19 +35,24 @@ impl Command {
             Self::Init { .. } | Self::AllocateNode { .. } | Self::RegisterPeer(_) => bootstrap(1, DAEMON).unaudited(),
             Self::SetVotersMax(count) => bootstrap(1, OPERATOR)
                 .audit(move |_| format!("set the number of voters to {count}")),
-            Self::RemovePeer(peer) => cluster(1, OPERATOR).audit(|c| format!("remove peer {}", c.peer(*peer))),
-            Self::GiveUpPeer(peer) => cluster(5, ADMIN).audit(|c| format!("give up peer {}", c.peer(*peer))),
+            Self::RemovePeer(peer) => cluster(1, OPERATOR).risky().audit(|c| format!("remove peer {}", c.peer(*peer))),
+            Self::GiveUpPeer(peer) => cluster(5, ADMIN).risky().audit(|c| format!("give up peer {}", c.peer(*peer))),
             Self::DescribePeer { .. } => cluster(9, DAEMON).unaudited(),
             Self::RecordStamp(..) | Self::ReportStore(..) => cluster(10, DAEMON).unaudited(),
-            Self::SetRing(ring) => cluster(ring.level().0, OPERATOR).audit(|c| c.ring_changes(ring)),
+            Self::SetRing(ring) => cluster(ring.level().0, OPERATOR).risky().audit(|c| c.ring_changes(ring)),
             Self::SetHealing(healing) => cluster(healing.level().0, OPERATOR).audit(|c| c.healing_changes(*healing)),
             Self::SetVolumeDefaults(new) => cluster(new.level().0, OPERATOR).audit(|c| c.default_changes(new)),
             Self::SetClusterName(name) => cluster(10, OPERATOR).audit(move |_| match name {
                 Some(name) => format!("name the cluster {name}"),
                 None => "remove the name of the cluster".to_owned(),
             }),
-            Self::SetMaintenance { host, until_ms } => cluster(10, OPERATOR)
+            Self::SetMaintenance { host, until_ms } => cluster(10, OPERATOR).risky_if(until_ms.is_some())
                 .audit(move |_| format!("maintenance {} for host {host}", until_ms.map_or("off", |_| "on"))),
+            Self::ChangeCluster(settings) => cluster(11, OPERATOR).audit(|c| c.cluster_changes(settings)),
+            Self::LendReserve(until_ms) => cluster(11, OPERATOR)
+                .audit(move |_| until_ms.map_or("take back the reserve", |_| "lend the reserve").to_owned()),
+            Self::KeepCopies => cluster(11, OPERATOR).audit(|_| "keep the lower replication".to_owned()),
+            Self::ReportFormerState(_) => cluster(11, DAEMON).unaudited(),
             Self::ForgetLostVolumes => cluster(2, ADMIN).audit(|_| "forget lost volumes".to_owned()),
             Self::RecordChange(_) => cluster(5, DAEMON).unaudited(),
             Self::RecordIncident(_) => cluster(6, DAEMON).unaudited(),
@@ -105,6 +110,7 @@ impl Command {
             Self::ChangeVolume { volume: id, settings } => {
                 volume(level_with_settings(6, settings).0, sender_of_settings(settings), id, Annotate)
                     .releases_if(settings.contains(&VolumeSetting::HistoryMs(0)))
+                    .risky_if(settings.iter().any(moves_blocks))
                     .audit(|c| format!("set volume {}: {}", c.volume(id), list(settings.iter())))
             }
             // It completes a request, which is in the audit trail.
@@ -248,6 +254,16 @@ fn delete_snapshot(level: u32, id: &VolumeId, snapshot: SnapshotId) -> Descripti
     volume(level, BackupJob, id, DeleteSnapshot(snapshot))
         .releases()
         .audit(move |c| format!("delete snapshot {}", c.snapshot(id, snapshot)))
+}
+
+fn moves_blocks(setting: &VolumeSetting) -> bool {
+    use VolumeSetting::*;
+
+    match setting {
+        Class(_) | ColdClass(_) | Copies(_) | ColdCode(_) | Home(_) => true,
+        Iops(_) | BytesPerSecond(_) | BurstMs(_) | Label(..) | Compress(_) | ColdAfterMs(_)
+        | HistoryMs(_) => false,
+    }
 }
 
 fn sender_of_settings(settings: &[VolumeSetting]) -> Sender {

@@ -181,6 +181,7 @@ pub(super) fn parse(line: &str) -> Command {
             rebuild_rate: None,
             rebuild_rate_min: None,
             slow_peers: None,
+            reserve_lent_until_ms: None,
         }),
         "open" => Command::OpenSession { owner: words[1].to_owned(), ttl_ms: number(words[2]) },
         "close" => Command::CloseSession(SessionId(at(1))),
@@ -288,6 +289,7 @@ fn outcome(outcome: Outcome) -> String {
         Outcome::Snapshot(snapshot) => format!("snapshot {snapshot}"),
         Outcome::Stamp(stamp) => format!("stamp {stamp}"),
         Outcome::Requested(request) => format!("ask {request}"),
+        Outcome::LaterChanges(later) => later.to_string(),
     }
 }
 

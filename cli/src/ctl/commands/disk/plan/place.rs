@@ -21,6 +21,7 @@ use crate::ctl::commands::disk::tenant::{Identity, Roster};
 use crate::ctl::commands::disk::{cannot, fstab};
 
 /// What a command names.
+#[derive(Clone)]
 pub(crate) enum Target {
     Directory(PathBuf),
     Device(PathBuf),

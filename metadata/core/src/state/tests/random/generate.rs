@@ -9,10 +9,10 @@ use uuid::Uuid;
 
 use crate::fixtures;
 use crate::model::{
-    AuditEntry, AuthorityId, Census, Clock, Command, CommandKind, Feed, Findings, Forwarding, Head,
-    Healing, HomePolicy, Incident, IssuedCredentials, LogPosition, Loss, Past, Provision,
-    RecordEdit, Ring, SessionId, Shortening, Site, Snapshot, SnapshotId, SnapshotOwner, Step,
-    StoreReport, Table, Task, Tenancy, Token, TokenId, Transaction, Volume, VolumeDefaults,
+    AuditEntry, AuthorityId, Census, Clock, ClusterSetting, Command, CommandKind, Feed, Findings,
+    Forwarding, Head, Healing, HomePolicy, Incident, IssuedCredentials, LogPosition, Loss, Past,
+    Provision, RecordEdit, Ring, SessionId, Shortening, Site, Snapshot, SnapshotId, SnapshotOwner,
+    Step, StoreReport, Table, Task, Tenancy, Token, TokenId, Transaction, Volume, VolumeDefaults,
     VolumeEdit, VolumeFormat, VolumeSetting, Window, WriterId, WriterRequestId, WriterSite,
 };
 use crate::state::State;
@@ -80,6 +80,15 @@ impl<'a> Generator<'a> {
             K::SetRing => C::SetRing(self.ring()),
             K::SetHealing => C::SetHealing(self.healing()),
             K::SetClusterName => C::SetClusterName(self.maybe(name)),
+            K::ChangeCluster => C::ChangeCluster(vec![
+                ClusterSetting::Name(self.maybe(name)),
+                ClusterSetting::HealAfterMs(self.maybe(60_000)),
+                ClusterSetting::Maintenance(force),
+                ClusterSetting::VotersMax(self.random.random_range(1..6)),
+            ]),
+            K::LendReserve => C::LendReserve(self.maybe(now_ms)),
+            K::KeepCopies => C::KeepCopies,
+            K::ReportFormerState => C::ReportFormerState(Box::new(state.as_former(name, now_ms))),
             K::SetMaintenance => C::SetMaintenance { host: "127.0.0.1".to_owned(), until_ms: self.maybe(now_ms) },
             K::ExpireMaintenance => C::ExpireMaintenance { now_ms },
             K::SetVolumeDefaults => C::SetVolumeDefaults(self.defaults()),
@@ -269,6 +278,7 @@ impl<'a> Generator<'a> {
             rebuild_rate_min: self.maybe(1 << 20),
             slow_peers: self.maybe(Default::default()),
             balance: self.maybe(false),
+            reserve_lent_until_ms: None,
         }
     }
 

@@ -1,0 +1,72 @@
+//! The leader's side of the admission check: no risky change of a user gets into the log without a verdict that holds for
+//! the state in which it is committed.
+//!
+//! A verdict can take minutes, so it is reached without a lock. Then the leader takes the lock for changes, waits until
+//! all earlier entries are applied, and proposes the command only if the [basis](crate::state::Basis) is still the same.
+//! So of two changes that are each safe alone, the second is judged again.
+//!
+//! The changes that daemons make by themselves are not judged. They record facts, such as a new address, or have a rule
+//! of their own, such as healing.
+
+use std::collections::BTreeSet;
+
+use torus_raft::RaftNode;
+
+use super::core::Core;
+use crate::machine::{LeaderToken, Proposal};
+use crate::model::{Command, Effect, Force, NodeId, Refusal, RequestId, Response};
+use crate::rpc::Failure;
+use crate::rpc::admin::Denied;
+
+/// How often a change is judged while its basis keeps changing.
+const ATTEMPTS: usize = 8;
+
+/// Proposes `proposal`, the entry for `command`, if that is admitted.
+pub(super) async fn execute(
+    core: &Core,
+    request: RequestId,
+    command: &Command,
+    proposal: &Proposal,
+    force: Force,
+) -> Result<Response, Failure> {
+    let node = core.member()?;
+    for _ in 0..ATTEMPTS {
+        let state = core.replica.read().state.clone();
+        let basis = state.basis();
+        let refusal = core.assessor.refusal(state.rehearse(command.clone()), force).await?;
+        let _lock = core.change_lock.acquire().await.or(Err(Failure::Unavailable))?;
+        flush_log(core, &node).await?;
+        // The state machine repeats the response to a request that an earlier call has carried out.
+        if core.replica.read().has_answered(request) {
+            return core.propose(&node, proposal).await;
+        }
+        if core.replica.read().state.basis() == basis {
+            return match refusal {
+                Some(refusal) => Ok(Err(refusal)),
+                None => core.propose(&node, proposal).await,
+            };
+        }
+    }
+    Ok(Err(Refusal::Conflict))
+}
+
+/// Fails if the group must not change to these voters. The caller holds the lock for changes.
+pub(super) async fn admit_voters(
+    core: &Core,
+    node: &RaftNode,
+    voters: &BTreeSet<u64>,
+) -> Result<(), Denied> {
+    if !core.assessor.is_present() {
+        return Ok(());
+    }
+    flush_log(core, node).await?;
+    let voters = Some(voters.iter().copied().map(NodeId).collect());
+    let refusal = core.assessor.refusal(Ok(Effect { voters, ..Effect::default() }), Force::No);
+    refusal.await?.map_or(Ok(()), |refusal| Err(Denied::Refused(refusal)))
+}
+
+/// Commits an entry that does nothing. Then all earlier ones are applied, also those whose proposal has timed out.
+async fn flush_log(core: &Core, node: &RaftNode) -> Result<(), Failure> {
+    let nothing = Proposal::Expire { token: LeaderToken::default(), sessions: Vec::new() };
+    core.propose(node, &nothing).await.map(drop)
+}
