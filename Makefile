@@ -16,8 +16,8 @@ CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint unit check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states simulate simulate-codes simulate-history simulate-selftest \
-	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-sick simulate-room fuzz package image
+	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states soak-operator simulate simulate-codes simulate-history simulate-selftest \
+	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-operator simulate-sick simulate-room fuzz package image
 
 build:
 	@tests/setup build
@@ -265,8 +265,14 @@ soak-states: build
 	@tests/setup soak-states
 	@for seed in $(or $(SEED),$$(seq $(FROM) $$(($(FROM) + $(or $(RUNS),4) - 1)))); do tests/scripts/states $$seed || exit; done
 
+soak-operator: build
+	@tests/setup test
+	@for seed in $(or $(SEED),$$(seq $(FROM) $$(($(FROM) + $(or $(RUNS),4) - 1)))); do \
+		TORUS_TEST_SEED=$$seed tests/scripts/nextest run admission::careless:: || exit; \
+	done
+
 simulate: MINUTES ?= 1000000
-simulate simulate-metadata simulate-features simulate-states simulate-sick simulate-room:
+simulate simulate-metadata simulate-features simulate-states simulate-operator simulate-sick simulate-room:
 	@tests/setup build
 	$(call RUN,$@) $(BATCH)
 

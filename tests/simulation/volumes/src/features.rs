@@ -35,7 +35,7 @@ use self::outside::Outside;
 pub use self::room::{ROOM, RoomBug};
 pub use self::sick::{SICK, SickBug};
 use self::site::Site;
-pub use self::states::{STATES, StateBug};
+pub use self::states::{AdmissionBug, OPERATOR, STATES, StateBug};
 use self::tenant::Tenant;
 use crate::nemesis::Nemesis;
 use crate::run::simulate_as;

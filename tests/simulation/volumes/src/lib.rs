@@ -58,7 +58,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub use enumeration::{Enumerated, enumerate_crashes};
-pub use features::{FEATURES, FeatureBug, ROOM, RoomBug, SICK, STATES, SickBug, StateBug};
+pub use features::{
+    AdmissionBug, FEATURES, FeatureBug, OPERATOR, ROOM, RoomBug, SICK, STATES, SickBug, StateBug,
+};
 pub use mutation::Mutation;
 pub use run::simulate;
 use swarm::Swarm;

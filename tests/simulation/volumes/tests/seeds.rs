@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use torus_simulate::{
-    FEATURES, FeatureBug, Mutation, ROOM, RoomBug, SICK, SIMULATION, STATES, SickBug, StateBug,
-    simulate,
+    AdmissionBug, FEATURES, FeatureBug, Mutation, OPERATOR, ROOM, RoomBug, SICK, SIMULATION,
+    STATES, SickBug, StateBug, simulate,
 };
 use torus_simulation::{Limit, PlantedBug};
 use torus_tests::run;
@@ -118,6 +118,20 @@ fn a_seed_of_the_states_always_gives_the_same_run() {
 fn a_planted_bug_in_each_source_of_evidence_is_found() {
     for bug in StateBug::ALL {
         let batch = STATES.run_batch(1, Limit::Seeds(400), Some(*bug), |_| {});
+        assert!(!batch.failures.is_empty(), "{bug:?}");
+    }
+}
+
+#[test]
+fn no_command_of_a_careless_operator_stops_a_volume() {
+    let batch = OPERATOR.run_batch(1, Limit::Seeds(20), None, |_| {});
+    assert_eq!(Vec::from_iter(batch.failures.iter().map(|it| (it.seed, &it.violation))), []);
+}
+
+#[test]
+fn a_planted_bug_in_each_rule_of_the_admission_check_is_found() {
+    for bug in AdmissionBug::ALL {
+        let batch = OPERATOR.run_batch(1, Limit::Seeds(400), Some(*bug), |_| {});
         assert!(!batch.failures.is_empty(), "{bug:?}");
     }
 }

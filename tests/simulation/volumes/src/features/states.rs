@@ -4,6 +4,7 @@
 
 mod bugs;
 mod faults;
+mod operator;
 mod repair;
 #[cfg(test)]
 mod tests;
@@ -22,22 +23,23 @@ use torus_backup::{BackupRequest, Job, Secret, StoreSettings};
 use torus_base::Workers;
 use torus_blockstore::{BlockRef, DiskClass};
 use torus_health::{ClusterState, VolumeChecker, VolumeHealth, judge, tend_states};
-use torus_metadata::{Command, Healing, Queries, Scope, View, Volume, VolumeSetting, VolumeState};
+use torus_metadata::{Command, Healing, Queries, Volume, VolumeSetting, VolumeState};
 use torus_simulation::{Chance, Isolation, Report, Simulation};
 
 use self::bugs::Senses;
 pub use self::bugs::StateBug;
+pub use self::operator::{AdmissionBug, OPERATOR};
 use self::trial::Subject;
 use super::outside::{self, Outside};
 use super::site::Site;
 use super::{Checked, STORE, check, line, persist, require};
+use crate::Context;
 use crate::classes::COLD_AFTER_MS;
 use crate::cluster::{Client, Cluster, KEY};
 use crate::compaction::draw_aging;
 use crate::hosts::Layout;
 use crate::metadata::VIEW_LAG_MAX_MS;
 use crate::swarm::Swarm;
-use crate::{BLOCK_SIZE, Context};
 
 /// This simulation, for batches and the command line.
 pub const STATES: Simulation<StateBug> = Simulation {
@@ -80,6 +82,16 @@ struct Court {
 }
 
 fn simulate(seed: u64, bug: Option<StateBug>, is_verbose: bool) -> Report {
+    hold_court(seed, bug, is_verbose, run)
+}
+
+/// Starts a cluster with healthy volumes, and passes it to `run`.
+fn hold_court(
+    seed: u64,
+    bug: Option<StateBug>,
+    is_verbose: bool,
+    run: impl AsyncFnOnce(&Court) -> Checked,
+) -> Report {
     let chance = Chance::new(seed, "states");
     let layout = Layout::draw(&chance, 3).with_classes(&chance);
     let swarm = Swarm {
@@ -95,10 +107,14 @@ fn simulate(seed: u64, bug: Option<StateBug>, is_verbose: bool) -> Report {
         layout: layout.clone(),
         ..Swarm::quiet(layout.nodes().unwrap_or_default(), 3)
     };
-    check(seed, swarm, is_verbose, async |context| run(context, chance, bug).await)
+    check(seed, swarm, is_verbose, async |context| run(&*start(context, chance, bug).await?).await)
 }
 
-async fn run(context: &Arc<Context>, chance: Chance, bug: Option<StateBug>) -> Checked {
+async fn start(
+    context: &Arc<Context>,
+    chance: Chance,
+    bug: Option<StateBug>,
+) -> Checked<Rc<Court>> {
     torus_backup::simulate(Some(Rc::new(outside::Access(Outside::new(context)))));
     let site = Site::start(context, 0).await?;
     let (cluster, (may_lose, subjects, full, rotten)) =
@@ -108,6 +124,10 @@ async fn run(context: &Arc<Context>, chance: Chance, bug: Option<StateBug>) -> C
         spawn_local(Rc::clone(&court).run_workers(node));
     }
     court.set_up().await?;
+    Ok(court)
+}
+
+async fn run(court: &Court) -> Checked {
     for _ in 0..ROUNDS {
         court.use_a_volume().await?;
         let fault = court.inject_fault().await?;
@@ -146,23 +166,14 @@ impl Court {
         }
     }
 
-    fn senses(&self, program: &Client) -> Arc<Senses> {
+    fn senses(&self, program: &Client) -> Senses {
         let (context, may_lose) = (Arc::clone(&self.cluster.context), Arc::clone(&self.may_lose));
         let (peers, meta) = (program.peers.clone(), Arc::clone(&program.services.meta));
-        Arc::new(Senses { context, bug: self.bug, may_lose, peers, meta })
+        Senses { context, bug: self.bug, may_lose, peers, meta }
     }
 
     fn checker(&self, program: &Client) -> VolumeChecker {
-        let senses = self.senses(program);
-        let view = View::new(Arc::clone(&senses) as _, Scope::All);
-        view.start();
-        VolumeChecker::new(
-            Arc::clone(&senses) as _,
-            senses,
-            view,
-            BLOCK_SIZE,
-            program.options.clone(),
-        )
+        self.senses(program).checker(program)
     }
 
     async fn set_up(&self) -> Checked {

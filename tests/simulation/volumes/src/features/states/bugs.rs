@@ -8,14 +8,16 @@ use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use tokio::sync::watch;
 use torus_blockstore::{BlockState, PeerId, Seal};
 use torus_distributor::{HealthMap, PeerFuture, Peers, Request, Response, Usage};
+use torus_health::VolumeChecker;
 use torus_metadata::{
     Answer, Applied, Command, Error, Event, Filter, MetadataService, Query, Report, Revision,
-    SessionId, Volume, Watch, WatchItem,
+    Scope, SessionId, View, Volume, Watch, WatchItem,
 };
 use torus_simulation::PlantedBug;
 
-use crate::Context;
+use crate::cluster::Client;
 use crate::peers::SimPeers;
+use crate::{BLOCK_SIZE, Context};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateBug {
@@ -97,6 +99,19 @@ impl Peers for Senses {
 }
 
 impl Senses {
+    pub(super) fn checker(self, program: &Client) -> VolumeChecker {
+        let senses = Arc::new(self);
+        let view = View::new(Arc::clone(&senses) as _, Scope::All);
+        view.start();
+        VolumeChecker::new(
+            Arc::clone(&senses) as _,
+            senses,
+            view,
+            BLOCK_SIZE,
+            program.options.clone(),
+        )
+    }
+
     fn change(&self, mut command: Command) -> Command {
         match (&mut command, self.bug) {
             (Command::ReportStore(_, report), Some(StateBug::FillIgnored)) => {

@@ -109,7 +109,7 @@ impl Court {
         Ok(())
     }
 
-    fn up(&self) -> Vec<usize> {
+    pub(super) fn up(&self) -> Vec<usize> {
         self.cluster
             .left()
             .into_iter()
@@ -117,19 +117,19 @@ impl Court {
             .collect()
     }
 
-    fn hosts(&self) -> BTreeSet<Vec<usize>> {
+    pub(super) fn hosts(&self) -> BTreeSet<Vec<usize>> {
         self.up().into_iter().map(|node| self.host_of(node)).collect()
     }
 
-    fn host_of(&self, node: usize) -> Vec<usize> {
+    pub(super) fn host_of(&self, node: usize) -> Vec<usize> {
         self.cluster.context.swarm.layout.together(node, &self.up(), false)
     }
 
-    fn stop(&self, nodes: &[usize]) {
+    pub(super) fn stop(&self, nodes: &[usize]) {
         nodes.iter().for_each(|node| self.cluster.nodes[*node].stop(End::Kill));
     }
 
-    fn start(&self, nodes: &[usize]) {
+    pub(super) fn start(&self, nodes: &[usize]) {
         nodes.iter().for_each(|node| _ = self.cluster.nodes[*node].start(&self.cluster.nodes));
     }
 
@@ -208,7 +208,7 @@ impl Court {
         let meter = Arc::new(Meter::start().ok_or("no meter")?);
         client.options.meter = Some(Arc::clone(&meter));
         if self.bug == Some(super::StateBug::StallIgnored) {
-            client.services.meta = self.senses(&client);
+            client.services.meta = Arc::new(self.senses(&client));
         }
         let open = in_time(client.open(&subject.name)).await?;
         let nodes = self.cluster.nodes.iter().fold(0, |all, node| all | node.host().set());

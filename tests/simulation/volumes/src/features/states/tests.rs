@@ -1,9 +1,10 @@
 //! Orders of events that are too rare for the seeds to find.
 
-use torus_metadata::Feed;
+use torus_metadata::{Feed, Scope, View};
 use torus_volume::PAGE;
 
 use super::*;
+use crate::BLOCK_SIZE;
 
 #[test]
 fn a_census_that_overlaps_the_cancellation_of_an_import_finds_what_is_missing() {

@@ -202,6 +202,23 @@ impl Court {
         self.try_claims(claims).await
     }
 
+    /// Why each volume outside of the trash does not work, if it does not.
+    pub(super) async fn find_failures(&self) -> Checked<BTreeMap<VolumeId, Option<String>>> {
+        let trials = self.subjects().into_iter().map(async |subject| {
+            let (volume, verdict) = self.claim(&subject).await?;
+            if volume.trashed.is_some() {
+                return Ok(None);
+            }
+            let failure = match self.attempt(&subject, &volume).await.unwrap_or_else(Outcome::Fails)
+            {
+                Outcome::Works => None,
+                outcome => Some(format!("{} is {verdict:?}, and gives {outcome:?}", subject.name)),
+            };
+            Checked::Ok(Some((subject.id, failure)))
+        });
+        Ok(try_join_all(trials).await?.into_iter().flatten().collect())
+    }
+
     pub(super) async fn try_claims(
         &self,
         claims: Vec<(Rc<Subject>, Volume, VolumeHealth)>,
