@@ -59,7 +59,11 @@ pub async fn assess_on(
 
 /// The objections that need no census of blocks. Pure.
 fn of_structure(evidence: &Evidence, effect: &Effect) -> Vec<Objection> {
-    [departures::objections(evidence, effect), outages::objections(evidence, effect)].concat()
+    let mut objections = departures::objections(evidence, effect);
+    objections.extend(outages::objections(evidence, effect));
+    // The same peers that are down can cause an outage too, which is the better explanation.
+    objections.extend(departures::endless_drain(evidence, effect));
+    objections
 }
 
 /// Objects to giving up the last copy of anything.

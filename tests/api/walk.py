@@ -10,7 +10,7 @@ from torus.api.backups import create_backup, delete_backup, list_backups, restor
 from torus.api.events import list_events
 from torus.api.health import get_health
 from torus.api.jobs import get_job
-from torus.api.peers import add_peer, drain_peer, list_peers, ok_to_remove, ok_to_stop
+from torus.api.peers import add_peer, check_removal, drain_peer, list_peers, ok_to_stop
 from torus.api.status import get_status
 from torus.api.stores import list_stores
 from torus.api.trash import list_trash, purge_volume, undelete_volume
@@ -143,7 +143,7 @@ def backups() -> None:
 def cluster() -> None:
     user = expect(models.User, get_user.sync(client=client)).user
     assert any(it.subject == user for it in expect(models.EventList, list_events.sync(client=client)).events)
-    assert not expect(models.Warnings, ok_to_remove.sync(3, client=client)).warnings
+    assert not expect(models.Warnings, check_removal.sync(3, client=client)).warnings
     done(expect(models.Job, drain_peer.sync(3, client=client, prefer="respond-async")))
     assert not expect(models.Peers, list_peers.sync(client=client)).peers[2].member
     assert "peer-unused" in [it.code for it in expect(models.HealthRecord, get_health.sync(client=client)).problems]

@@ -103,7 +103,14 @@ fn a_running_voter_stays_while_the_majority_needs_it() {
 #[test]
 fn of_two_changes_that_are_safe_only_alone_one_is_refused() {
     let cluster = start(4, 3, &[]);
-    let reboots = ["1", "2"].map(|host| format!("cluster maintenance on --host 127.0.0.{host}"));
+    let [one, other] = wait_until("three hosts vote", BOUND, || {
+        let peers = cluster.peers();
+        let followers = peers.iter().filter(|peer| peer["vote"] == "voter");
+        <[_; 2]>::try_from(Vec::from_iter(followers.map(|peer| peer["host"].clone())))
+            .map_err(|hosts| format!("{hosts:?}"))
+    });
+    let reboots = [one, other]
+        .map(|host| format!("cluster maintenance on --host {}", host.as_str().unwrap()));
     let drains = ["3", "4"].map(|host| format!("peer drain 127.0.0.{host}:all --no-wait"));
     for [one, other] in [reboots, drains] {
         let outcomes = at_once(&cluster, [&one, &other]);

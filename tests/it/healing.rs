@@ -117,7 +117,8 @@ fn nobody_is_advised_to_remove_a_peer_that_was_heard_just_now() {
     let status = cluster.ctl(&["status"]).success();
     assert!(status.stdout.contains("does not answer this host"), "{status}");
     assert!(!status.stdout.contains("peer remove"), "{status}");
-    wait_until("its session has expired", BOUND, || {
+    cluster.ctl_line("cluster set heal-after 10s").success();
+    wait_until("it has been gone for longer than a reboot takes", BOUND, || {
         let status = cluster.ctl(&["status"]);
         if status.stdout.contains("peer remove") { Ok(()) } else { Err(status) }
     });

@@ -174,6 +174,12 @@ fn a_dead_host_is_one_problem_whose_advice_leads_to_a_safe_cluster() {
         if all.len() == 1 && message.contains("is down") { Ok(message) } else { Err(json(&all)) }
     });
     assert!(message.starts_with("host 127.0.0.3 "), "{message}");
+    assert!(!message.contains("peer remove"), "it may just be rebooting: {message}");
+    cluster.ctl_line("cluster set heal-after 10s").success();
+    let message = wait_until("its removal is advised", BOUND, || {
+        let message = problem(&cluster, "peer-down").0;
+        if message.contains("peer remove 127.0.0.3:all") { Ok(message) } else { Err(message) }
+    });
     follow(&cluster, &message);
     follow(&cluster, &problem(&cluster, "copies-share-host").0);
     wait_until_healthy(&cluster);

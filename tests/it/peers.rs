@@ -95,17 +95,17 @@ fn the_leader_is_removed_while_a_volume_is_in_use_and_another_gets_its_vote() {
 
 #[test]
 fn a_drain_that_was_interrupted_is_finished_by_the_same_command() {
-    let mut cluster = Cluster::start(&options(3, 2));
+    let mut cluster = Cluster::start(&options(4, 2));
     let (server, mut history) = written(&mut cluster);
     let leader = cluster.leader();
-    let [drained, other] = [(leader + 1) % 3, (leader + 2) % 3];
+    let [drained, other] = [(leader + 1) % 4, (leader + 2) % 4];
     let id = id(&cluster, drained);
     // It has to confirm its copies before the others are deleted.
     cluster.pause(other);
     let mut drain = cluster.ctl_begin(&["peer", "drain", &id]);
     wait_until("the ring has changed", BOUND, || {
         let ring = cluster.ctl_json(&["ring", "get"]);
-        if ring["members"].as_array().unwrap().len() == 2 { Ok(()) } else { Err(ring) }
+        if ring["members"].as_array().unwrap().len() == 3 { Ok(()) } else { Err(ring) }
     });
     drain.interrupt();
     assert_eq!(drain.wait(BOUND), FAILURE, "{}", drain.log());

@@ -32,14 +32,14 @@ pub(super) fn all() -> Vec<Operation> {
         )
         .like("peer ok-to-stop")
         .calls(ok_to_stop),
-        get(
-            "/peers/{peer}/ok-to-remove",
-            "ok_to_remove",
+        post(
+            "/peers/{peer}/check-removal",
+            "check_removal",
             "Say whether a removal would be accepted, and what it would cost",
         )
         .like("peer remove --dry-run")
         .needs(Operator)
-        .calls(ok_to_remove),
+        .calls(check_removal),
         post("/peers/{peer}/drain", "drain_peer", "Move all blocks of a peer or a host to others")
             .like("peer drain")
             .needs(Operator)
@@ -189,7 +189,7 @@ async fn ok_to_stop(call: &Call, path: OfPeers, _: Empty) -> Result<StopCheck, F
 }
 
 /// A removal that would be refused fails in the same way.
-async fn ok_to_remove(call: &Call, path: Removal, _: Empty) -> Result<Warnings, Failure> {
+async fn check_removal(call: &Call, path: Removal, _: Empty) -> Result<Warnings, Failure> {
     let force = force(path.force, path.lose_data)?;
     let peers = names(&handles(call, &path.peer).await?)?;
     let check = async |cluster: &Cluster| leave::check_removal(cluster, &peers, force).await;

@@ -8,7 +8,7 @@ use torus_health::{Cause, Shortage, judge};
 use torus_metadata::{Domains, Effect, Force, Objection, Peer, Refusal, Ring, RingMember, Volume};
 
 use super::evidence::Evidence;
-use super::objection;
+use super::{objection, unsafe_change};
 use crate::metadata::{Daemon, Metadata, ids};
 use crate::peers::probe::Statuses;
 use crate::peers::rings::{change, check_classes};
@@ -32,7 +32,6 @@ pub(super) fn objections(evidence: &Evidence, effect: &Effect) -> Vec<Objection>
         (check_homes(metadata, after, statuses), None),
         (check_copies(metadata, after, statuses), force),
         (check_hosts(metadata, after, statuses), force.filter(|_| are_all_down)),
-        (check_emptying(evidence, &leaving, after), force),
         (check_replication(metadata, after, statuses), None),
         (effect.volumes.iter().try_for_each(|it| check_own_copies(metadata, it, statuses)), None),
     ];
@@ -130,20 +129,19 @@ fn check_copies(metadata: &Metadata, after: &Ring, statuses: &Statuses) -> Resul
     metadata.pools().iter().try_for_each(|pool| check_room(metadata, after, pool, statuses))
 }
 
-/// Refuses a ring that has places for all copies only on peers that are down. Those that leave would never be empty.
-fn check_emptying(evidence: &Evidence, leaving: &[Daemon], after: &Ring) -> Result<(), Failure> {
+/// Objects to a ring that has places for all copies only on peers that are down. Those that leave would never be empty.
+pub(super) fn endless_drain(evidence: &Evidence, effect: &Effect) -> Option<Objection> {
     let metadata = &evidence.store.metadata;
-    let [before, after] = [&metadata.ring, after].map(|ring| {
+    let leaving = leaving(metadata, effect);
+    let [before, after] = [&metadata.ring, effect.ring.as_ref()?].map(|ring| {
         let mut ring = ring.clone();
         ring.members.retain(|member| !is_down(&evidence.statuses, member.peer));
         ring
     });
-    let remedy = evidence.remedy(|daemon| leaving.contains(daemon));
-    let (Err(failure), Some(remedy)) = (check_places(metadata, &before, &after), remedy) else {
-        return Ok(());
-    };
+    let remedy = evidence.remedy(|daemon| leaving.contains(daemon))?;
+    let failure = check_places(metadata, &before, &after).err()?;
     let reason = format!("without the peers that are down, {}", failure.message());
-    Err(Failure::new(Code::Unsafe, reason).with_hint(remedy))
+    Some(unsafe_change(reason, remedy, Some(Force::LoseCopies), Vec::new()))
 }
 
 /// Refuses a number of copies that the classes and homes cannot carry, or that would fill the cluster.
@@ -384,7 +382,7 @@ mod tests {
             &["3"],
             &[1, 2],
             expect![
-                "peer 3 (127.0.0.1:40003) does not answer, so its blocks cannot be moved; start it, or if it is gone for good, run 'torusctl peer remove 3 --force'"
+                "peer 3 (127.0.0.1:40003) does not answer, so its blocks cannot be moved; start it, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'"
             ],
         );
     }

@@ -59,8 +59,8 @@ fn peers_that_are_down_are_no_places_for_the_copies_of_one_that_leaves() {
         &evidence(3, "a* b* c! d! e*0", &[]),
         1,
         expect![[r#"
-        LoseCopies: without the peers that are down, blocks have 2 copies, and 1 peer would be left; first start peer 3 (c:40003), 4 (d:40004)
         never: this would stop volume db: writes need 2 hosts, and 1 would be up; first start peer 3 (c:40003), 4 (d:40004)
+        LoseCopies: without the peers that are down, blocks have 2 copies, and 1 peer would be left; first start peer 3 (c:40003), 4 (d:40004)
     "#]],
     );
 }
@@ -81,8 +81,8 @@ fn force_gives_up_a_peer_that_is_down_but_not_the_wrong_one() {
         2,
         expect![[r#"
         LoseCopies: blocks have 3 copies, and 2 peers would be left; add a peer first, or lower the number of copies with 'torusctl ring set-replication'
-        LoseCopies: without the peers that are down, blocks have 2 copies, and 1 peer would be left; first start peer 3 (c:40003)
         never: this would stop volume db: writes need 2 hosts, and 1 would be up; first start peer 3 (c:40003)
+        LoseCopies: without the peers that are down, blocks have 2 copies, and 1 peer would be left; first start peer 3 (c:40003)
     "#]],
     );
 }
@@ -119,8 +119,20 @@ fn new_voters_must_have_a_majority_that_runs_and_stays() {
         ..Effect::default()
     };
     check(&evidence(2, "a* b*! c*0", &[]), &voters(&[1, 3]), expect![""]);
-    check(&evidence(2, "a* b*! c*0", &[]), &voters(&[1, 2]), expect![""]);
-    check(&evidence(2, "a* b* c*0", &["b"]), &voters(&[1, 2]), expect![""]);
+    check(
+        &evidence(2, "a* b*! c*0", &[]),
+        &voters(&[1, 2]),
+        expect![[r#"
+        never: this would stop the metadata, and with it all volumes: it needs 2 running voters, and 1 would be left; first start peer 2 (b:40002)
+    "#]],
+    );
+    check(
+        &evidence(2, "a* b* c*0", &["b"]),
+        &voters(&[1, 2]),
+        expect![[r#"
+        never: this would stop the metadata, and with it all volumes: it needs 2 running voters, and 1 would be left; first wait until host b has left maintenance
+    "#]],
+    );
 }
 
 #[track_caller]
@@ -197,5 +209,11 @@ fn the_hosts_that_are_left_must_reach_each_other() {
 fn nobody_may_stop_while_the_voters_change() {
     let mut evidence = evidence(2, "a* b* c", &[]);
     evidence.group.joint = true;
-    check_stop(&evidence, "c", expect![""]);
+    check_stop(
+        &evidence,
+        "c",
+        expect![[r#"
+        the voters are changing, and the former ones are still needed
+    "#]],
+    );
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use torus_blockstore::{DiskClass, PeerId};
 pub use torus_metadata::Force;
-use torus_metadata::{Command, Effect, NodeId, Peer, Refusal, Ring, Site};
+use torus_metadata::{Command, Effect, NodeId, Peer, Presence, Refusal, Ring, Site};
 use uuid::Uuid;
 
 use super::add;
@@ -368,6 +368,12 @@ async fn forget(
 /// Deletes the registration of a peer that is lost for good. Then recoveries do not wait for it, even if the
 /// log of a volume ends on it. Returns `false` if some daemons are too old for this.
 async fn give_up(cluster: &Cluster, peer: PeerId, force: Force) -> Result<bool, Failure> {
+    // The metadata remembers a removed peer, and offers its return, only if its session has ended.
+    let is_missed = wait_for(WINDOW_TIMEOUT, async || {
+        let presence = Metadata::without_volumes(cluster).await?.presence(peer);
+        Ok((!matches!(presence, Presence::Present(_))).then_some(()))
+    });
+    is_missed.await?;
     // The writers of open volumes leave it first, and lose nothing.
     let left = wait_for(WINDOW_TIMEOUT, async || {
         match cluster.attempt_with(Command::RemovePeer(peer), force).await? {

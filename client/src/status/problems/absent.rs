@@ -252,7 +252,7 @@ fn of_absent(
             AddressTaken,
             format!("another peer has the address of {name}: give each its own address{remove}"),
         ),
-        State::NoMember => (AddressTaken, without_metadata(may_remove, name, handle, daemon)),
+        State::NoMember => (AddressTaken, without_metadata(may_remove, name, daemon)),
         State::Damaged => (
             PeerDown,
             format!(
@@ -266,7 +266,7 @@ fn of_absent(
 }
 
 /// The daemon does not say whether it has the peer's blocks.
-fn without_metadata(may_remove: bool, name: &str, handle: &str, daemon: &Daemon) -> String {
+fn without_metadata(may_remove: bool, name: &str, daemon: &Daemon) -> String {
     let message = format!(
         "the daemon at the address of {name} has no metadata: start it with the peer's data \
          directory; if only 'metadata' is missing there, restart it with --join"
@@ -274,7 +274,8 @@ fn without_metadata(may_remove: bool, name: &str, handle: &str, daemon: &Daemon)
     if !may_remove {
         return message;
     }
-    let address = daemon.address.as_deref().unwrap_or_default();
+    // The old peer and the new one have the same address, so only its number names the old one.
+    let (handle, address) = (daemon.handle(), daemon.address.as_deref().unwrap_or_default());
     format!(
         "{message}; if all is lost, start it with an empty one, --join and a token, and then run \
          'torusctl peer replace {handle} {address} --force'"

@@ -287,7 +287,7 @@ fn a_dead_peer_has_an_outlook() {
         healing,
         2,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 3 --force'; otherwise its blocks are copied to other peers in 6m"
+            "peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network; otherwise its blocks are copied to other peers in 6m"
         ],
     );
     check_absence(
@@ -295,7 +295,7 @@ fn a_dead_peer_has_an_outlook() {
         healing,
         2,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 3 --force'; its blocks are being copied to other peers"
+            "peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks are being copied to other peers"
         ],
     );
     check_absence(
@@ -303,7 +303,7 @@ fn a_dead_peer_has_an_outlook() {
         healing,
         3,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 3 --force'; its blocks cannot be copied, because 3 copies need as many peers, hosts or zones, and 2 are left"
+            "peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks cannot be copied, because 3 copies need as many peers, hosts or zones, and 2 are left"
         ],
     );
     let maintenance = Healing { is_in_maintenance: true, ..healing };
@@ -312,7 +312,7 @@ fn a_dead_peer_has_an_outlook() {
         maintenance,
         2,
         expect![[r#"
-        peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 3 --force'
+        peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network
         maintenance: during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster maintenance off' when it is over"#]],
     );
 }
@@ -342,7 +342,7 @@ fn a_dead_host_is_one_problem() {
         3,
         "a* a b* b c* c!",
         expect![
-            "peer-down: peer 6 (c:40006) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 6 --force'"
+            "peer-down: peer 6 (c:40006) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove c:40006 --force'"
         ],
     );
     check_hosts(
@@ -350,8 +350,8 @@ fn a_dead_host_is_one_problem() {
         "a* a b! c! d*0 e*0",
         expect![[r#"
             peers-lost: writes need 2 hosts, and 1 is up: start peer 3 (b:40003), 4 (c:40004)
-            peer-down: peer 3 (b:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 3 --force'
-            peer-down: peer 4 (c:40004) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 4 --force'"#]],
+            peer-down: peer 3 (b:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove b:40003 --force'
+            peer-down: peer 4 (c:40004) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove c:40004 --force'"#]],
     );
 }
 

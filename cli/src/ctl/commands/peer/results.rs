@@ -15,7 +15,7 @@ use crate::report::Report;
 pub(super) fn added(result: Added, warnings: Vec<String>) -> Report {
     let Added { peers: added, silent, ring, shortage } = &result;
     let mut text = match &added[..] {
-        [] => "Nothing to add to the ring: these peers are members, and store blocks.\n".to_owned(),
+        [] => "Nothing to add: these peers are members, and store blocks already.\n".to_owned(),
         added => format!("Added {}: {}\n", count(added.len(), "peer"), names(added)),
     };
     if !silent.is_empty() {
@@ -149,7 +149,7 @@ mod tests {
         "#]]
         .assert_eq(&report(&peers[..2], &peers[2..]).text);
         expect![[r#"
-            Nothing to add to the ring: these peers are members, and store blocks.
+            Nothing to add: these peers are members, and store blocks already.
             Blocks are stored on 2 peers, 2 copies of each.
         "#]]
         .assert_eq(&report(&[], &[]).text);

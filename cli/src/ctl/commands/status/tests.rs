@@ -65,7 +65,7 @@ fn each_thing_that_is_wrong_has_a_line() {
             - peer 2 (127.0.0.1:40002) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40002 --force'
 
             Notes:
-            - peer 3 (127.0.0.1:40003) is being drained: keep it running until its last 5.0 GiB have moved, or undo that with 'torusctl peer add 127.0.0.1:40003'
+            - peer 3 (127.0.0.1:40003) is being drained: keep it running until its last 5.0 GiB have moved, which waits for the peers that are down, or undo that with 'torusctl peer add 127.0.0.1:40003'
             - the volumes can grow to 20.0 GiB, and the peers have room for 19.0 GiB: add disks before they are full
         "#]],
     );
