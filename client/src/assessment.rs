@@ -4,6 +4,7 @@
 //! | a change that would                                        | needs                    | module       |
 //! |------------------------------------------------------------|--------------------------|--------------|
 //! | stop a volume that works, or the majority                  | is never admitted        | `outages`    |
+//! | take a peer that volumes need out of the Raft group alone  | is never admitted        | `stops`      |
 //! | leave too few places or too little room for all copies     | `--force`                | `departures` |
 //! | give up the copies of a peer that is down                  | `--force`                | `departures` |
 //! | give up the last copy of something                         | `--lose-data`, an admin  | this one     |
@@ -51,6 +52,7 @@ pub async fn assess_on(
     if !given_up.is_empty() && force < Force::LoseData {
         objections.extend(losses(checker(), evidence, &given_up).await);
     }
+    objections.extend(stops::stranding(checker, evidence, effect).await);
     if !effect.stopping.is_empty() || force == Force::No {
         objections.extend(stops::objections(checker, evidence, effect).await);
     }

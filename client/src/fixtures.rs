@@ -169,6 +169,7 @@ pub(crate) fn group_status() -> GroupStatus {
         first_contact_age_ms: None,
         majority_age_ms: None,
         recovery_age_ms: None,
+        is_removed: false,
         certificates: [].into(),
         workers: Default::default(),
         files: Default::default(),

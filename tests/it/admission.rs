@@ -101,6 +101,30 @@ fn a_running_voter_stays_while_the_majority_needs_it() {
 }
 
 #[test]
+fn a_peer_leaves_the_raft_group_only_if_no_volume_needs_it() {
+    let mut cluster = start(3, 2, &[]);
+    let (remove, home) = ("member remove 127.0.0.3:all", "volume set db --replication 1 --home");
+    cluster.ctl_line(&format!("{home} 127.0.0.3")).success();
+    assert_refused(&cluster.ctl_line(remove), FAILURE, "use 'torusctl peer remove'");
+    cluster.ctl_line(&format!("{home} 127.0.0.1")).success();
+    wait_until("the volume has moved", BOUND, || {
+        let removed = cluster.ctl_line(remove);
+        if removed.code == 0 { Ok(()) } else { Err(removed) }
+    });
+    let undo = format!("peer add {}", cluster.address(2));
+    assert!(cluster.ctl_line("status").stdout.contains(&undo));
+    cluster.stop(2);
+    cluster.restart(2);
+    wait_until("status names the undo", BOUND, || {
+        let status = cluster.ctl_line("status");
+        if status.stdout.contains(&undo) { Ok(()) } else { Err(status) }
+    });
+    cluster.ctl_line(&undo).success();
+    cluster.wait_until_healthy(BOUND);
+    assert_writable(&cluster);
+}
+
+#[test]
 fn of_two_changes_that_are_safe_only_alone_one_is_refused() {
     let cluster = start(4, 3, &[]);
     let [one, other] = wait_until("three hosts vote", BOUND, || {

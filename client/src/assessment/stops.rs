@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use torus_blockstore::{PeerId, VolumeId};
 use torus_health::{Cause, ClusterState, VolumeChecker, judge};
-use torus_metadata::{Effect, Force, Objection, Volume};
+use torus_metadata::{Effect, Force, NodeId, Objection, Volume};
 
 use super::evidence::Evidence;
 use super::{uncounted, unsafe_change};
@@ -58,6 +58,41 @@ pub(super) async fn objections(
     obstacles.into_iter().map(objection).chain(objections).collect()
 }
 
+/// Objects to taking a peer that volumes need out of the Raft group alone. It could not open its store again.
+pub(super) async fn stranding(
+    checker: &impl Fn() -> VolumeChecker,
+    evidence: &Evidence,
+    effect: &Effect,
+) -> Vec<Objection> {
+    let metadata = &evidence.store.metadata;
+    let is_in_use = |peer: PeerId| match evidence.statuses.get(&peer) {
+        Some(Ok(status)) => metadata.is_in_ring(peer) || status.used_blocks > 0,
+        _ => false,
+    };
+    let mut stranded = metadata.daemons();
+    stranded.retain(|daemon| {
+        daemon.id.is_some_and(|id| effect.leaving.contains(&NodeId(id)))
+            && daemon.peer().is_some_and(|it| is_in_use(it) && !effect.forgotten.contains(&it))
+    });
+    if stranded.is_empty() {
+        return Vec::new();
+    }
+    let obstacles = match unreadable(checker(), evidence, &stranded).await {
+        Ok(found) => found.into_iter().chain(too_few_peers(evidence, &stranded)),
+        Err(failure) => {
+            return vec![Objection {
+                overruled_by: None,
+                ..uncounted(evidence, &failure, Force::No)
+            }];
+        }
+    };
+    let objection = |Obstacle { reason, volumes, .. }| {
+        let reason = format!("a peer stops working without the Raft group, and {reason}");
+        unsafe_change(reason, "use 'torusctl peer remove', which moves its blocks", None, volumes)
+    };
+    obstacles.map(objection).collect()
+}
+
 /// A maintenance changes nothing for daemons that are down or announced already.
 pub(super) fn stopping(evidence: &Evidence, effect: &Effect) -> Vec<Daemon> {
     let hosts = Hosts::of(&evidence.store.metadata);
@@ -78,6 +113,12 @@ pub(super) fn stopping(evidence: &Evidence, effect: &Effect) -> Vec<Daemon> {
 /// The obstacles that follow from the number of voters, peers and hosts that would be left.
 pub(super) fn too_few(evidence: &Evidence, stopping: &[Daemon]) -> Vec<Obstacle> {
     let mut obstacles = too_few_voters(evidence, stopping);
+    obstacles.extend(too_few_peers(evidence, stopping));
+    obstacles
+}
+
+fn too_few_peers(evidence: &Evidence, stopping: &[Daemon]) -> Vec<Obstacle> {
+    let mut obstacles: Vec<Obstacle> = Vec::new();
     let new = Metadata::new_volume();
     let volumes = || evidence.store.metadata.volumes.iter().chain([&new]);
     let now = evidence.store.situation();

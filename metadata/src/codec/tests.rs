@@ -56,6 +56,7 @@ fn administrative_messages_round_trip() {
         first_contact_age_ms: Some(9),
         majority_age_ms: Some(7),
         recovery_age_ms: Some(8),
+        is_removed: true,
         certificates: [(name(), torus_dial::expiry::Lifetime { begin_ms: 15, end_ms: 16 })].into(),
         workers: crate::TroubledWorkers { paused: vec![name()], failing: Vec::new() },
         files: crate::FileReport {

@@ -14,7 +14,7 @@ use torus_raft::RaftNode;
 
 use super::core::Core;
 use crate::machine::{LeaderToken, Proposal};
-use crate::model::{Command, Effect, Force, NodeId, Refusal, RequestId, Response};
+use crate::model::{Command, Effect, Force, NodeId, Peer, Refusal, RequestId, Response};
 use crate::rpc::Failure;
 use crate::rpc::admin::Denied;
 
@@ -50,19 +50,23 @@ pub(super) async fn execute(
     Ok(Err(Refusal::Conflict))
 }
 
-/// Fails if the group must not change to these voters. The caller holds the lock for changes.
-pub(super) async fn admit_voters(
+/// Fails if the group must not get these voters, or lose this member. The caller holds the lock for changes.
+pub(super) async fn admit_members(
     core: &Core,
     node: &RaftNode,
-    voters: &BTreeSet<u64>,
+    voters: Option<&BTreeSet<u64>>,
+    leaving: Option<NodeId>,
 ) -> Result<(), Denied> {
-    if !core.assessor.is_present() {
+    let has_store = |peer: &Peer| peer.node == leaving && peer.stores_blocks();
+    let leaving = leaving.filter(|_| core.replica.read().state.peers().values().any(has_store));
+    if !core.assessor.is_present() || (voters.is_none() && leaving.is_none()) {
         return Ok(());
     }
     flush_log(core, node).await?;
-    let voters = Some(voters.iter().copied().map(NodeId).collect());
-    let refusal = core.assessor.refusal(Ok(Effect { voters, ..Effect::default() }), Force::No);
-    refusal.await?.map_or(Ok(()), |refusal| Err(Denied::Refused(refusal)))
+    let voters = voters.map(|voters| voters.iter().copied().map(NodeId).collect());
+    let effect = Effect { voters, leaving: Vec::from_iter(leaving), ..Effect::default() };
+    let refusal = core.assessor.refusal(Ok(effect), Force::No).await?;
+    refusal.map_or(Ok(()), |refusal| Err(Denied::Refused(refusal)))
 }
 
 /// Commits an entry that does nothing. Then all earlier ones are applied, also those whose proposal has timed out.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::join;
 use torus_raft::{Member, RaftNode, Role, Status};
 
-use super::admission::admit_voters;
+use super::admission::admit_members;
 use super::change::{CHECK_INTERVAL, check_leader, retry_on_conflict};
 use super::core::Core;
 use super::domains::FailureDomains;
@@ -181,7 +181,7 @@ pub(super) async fn promote_one(
         return Err(Denied::Refused(Refusal::VOTES_SLOW));
     }
     if voters != voter_choice.voters {
-        admit_voters(core, &node, &voters).await?;
+        admit_members(core, &node, Some(&voters), None).await?;
     }
     if mode == Mode::Apply && (voters != voter_choice.voters || status.joint) {
         retry_on_conflict(|| node.set_voters(voters.clone())).await?;
@@ -212,8 +212,9 @@ pub(super) async fn remove(core: &Core, id: NodeId) -> Result<Membership, Denied
     if status.members.iter().all(|member| member.node != id.0) {
         return Err(Denied::NoSuchMember(id));
     }
-    if let Some(voters) = voters_after(core, &status, &[id]).await {
-        admit_voters(core, &node, &voters).await?;
+    let voters = voters_after(core, &status, &[id]).await;
+    admit_members(core, &node, voters.as_ref(), Some(id)).await?;
+    if let Some(voters) = voters {
         if id.0 == status.node {
             add_successor(core, &node, &status).await?;
             // The next leader removes this member.

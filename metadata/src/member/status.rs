@@ -16,6 +16,7 @@ impl Core {
         let status = node.status();
         let matched = status.members.iter().filter_map(|it| Some((NodeId(it.node), it.matched?)));
         let matched = matched.collect();
+        let is_removed = *self.is_removed.borrow();
         let machine = self.replica.read();
         let recovery = machine.state.fork().filter(|fork| !fork.given_up.is_empty());
         Ok(GroupStatus {
@@ -36,7 +37,8 @@ impl Core {
             sessions: machine.state.sessions().count() as u64,
             members: status.members.into_iter().map(Into::into).collect(),
             // Clients prefer a member that has one.
-            leader: status.leader.filter(|_| !*self.is_removed.borrow()).map(|it| NodeId(it.node)),
+            leader: status.leader.filter(|_| !is_removed).map(|it| NodeId(it.node)),
+            is_removed,
             matched,
             // Raft uses new voters at once. Until that is committed, the next leader may still need the former ones.
             joint: status.joint || machine.state.group().joint,

@@ -177,6 +177,10 @@ pub struct GroupStatus {
     /// Milliseconds since `recover` has begun its generation.
     #[n(33)]
     pub recovery_age_ms: Option<u64>,
+    /// The others have told it that it is no longer a member.
+    #[n(34)]
+    #[cbor(default)]
+    pub is_removed: bool,
 }
 
 impl GroupStatus {

@@ -63,6 +63,7 @@ impl Admin {
             first_contact_age_ms: None,
             majority_age_ms: None,
             recovery_age_ms: None,
+            is_removed: false,
             certificates: torus_dial::expiry::served(),
             workers: TroubledWorkers::of(&self.core.workers),
             files: Default::default(),

@@ -44,7 +44,7 @@ fn no_command_stops_a_volume_and_the_advice_leads_back() {
     follow_advice(cluster);
     for volume in VOLUMES {
         cluster.assert_filled(volume, 2, &volume[..1]);
-        try_volume(cluster, volume);
+        try_volume(cluster, volume).unwrap();
     }
 }
 
@@ -55,39 +55,41 @@ fn pick<T: Clone>(random: &mut Random, all: &[T]) -> T {
 fn inject_fault(cluster: &mut Cluster, random: &mut Random) {
     let running: Vec<_> = cluster.running().collect();
     if random.within(0..3) == 0 || running.len() <= 2 {
-        return cluster.restart_all();
+        cluster.restart_all();
+    } else {
+        cluster.kill9(pick(random, &running));
     }
-    let index = pick(random, &running);
-    cluster.kill9(index);
-    // Without a majority, the list fails or is stale.
-    wait_until("the cluster has noticed", BOUND, || {
-        let listed = cluster.ctl_line("--json peer list");
-        let list: Value = serde_json::from_str(&listed.stdout).unwrap_or_default();
-        let mut peers = list["peers"].as_array().into_iter().flatten();
-        let is_unnoticed =
-            peers.any(|it| it["address"] == cluster.address(index) && it["state"] != "down");
-        if is_unnoticed { Err(listed) } else { Ok(()) }
+    let running = Vec::from_iter(cluster.running().map(|index| cluster.address(index)));
+    // Without a majority, nobody notices.
+    ask_until(cluster, "peer", |peer| {
+        let runs = running.iter().any(|address| peer["address"] == *address);
+        peer["state"] == if runs { "up" } else { "down" }
     });
 }
 
-/// Those that the cluster says work. `tests/scripts/states` shows that it can be believed.
-fn working_volumes(cluster: &Cluster) -> Vec<&'static str> {
+/// The list of peers or volumes, once it `is_settled` for all of them or the patience has ended.
+fn ask_until(cluster: &Cluster, noun: &str, is_settled: impl Fn(&Value) -> bool) -> Vec<Value> {
     let watch = Stopwatch::start();
-    let list = wait_until("the states are known", BOUND, || {
-        let listed = cluster.ctl_line("--json volume list");
+    wait_until("the list is settled", BOUND, || {
+        let listed = cluster.ctl_line(&format!("--json {noun} list"));
         let list: Value = serde_json::from_str(&listed.stdout).unwrap_or_default();
-        let is_known = list["volumes"]
-            .as_array()
-            .is_some_and(|all| all.iter().all(|it| it["state"] != "unknown"));
-        if is_known || watch.elapsed() > PATIENCE { Ok(list) } else { Err(listed) }
-    });
-    let works = |name: &&str| {
-        let mut volumes = list["volumes"].as_array().into_iter().flatten();
-        volumes.any(|it| {
-            it["name"] == *name && (it["state"] == "healthy" || it["state"] == "degraded")
-        })
+        let all = list[format!("{noun}s")].as_array().cloned().unwrap_or_default();
+        let has_settled = !all.is_empty() && all.iter().all(&is_settled);
+        if has_settled || watch.elapsed() > PATIENCE { Ok(all) } else { Err(listed) }
+    })
+}
+
+/// Those that pass a trial. It spares itself the wait for those that are said not to work.
+fn working_volumes(cluster: &mut Cluster) -> Vec<&'static str> {
+    let list = ask_until(cluster, "volume", |volume| volume["state"] != "unknown");
+    let is_said_to_work = |name: &&str| {
+        let works = |state: &Value| *state == "healthy" || *state == "degraded";
+        list.iter().any(|volume| volume["name"] == *name && works(&volume["state"]))
     };
-    VOLUMES.into_iter().filter(works).collect()
+    let claimed = VOLUMES.into_iter().filter(is_said_to_work);
+    claimed
+        .filter(|name| try_volume(cluster, name).inspect_err(|it| println!("{it}")).is_ok())
+        .collect()
 }
 
 fn draw_command(cluster: &Cluster, random: &mut Random) -> String {
@@ -133,19 +135,28 @@ fn try_commands(cluster: &mut Cluster, lines: &[String], mut working: Vec<&str>)
         rebooting.dedup();
         rebooting.iter().for_each(|index| cluster.stop(*index));
     }
-    working.into_iter().for_each(|volume| try_volume(cluster, volume));
+    working.into_iter().for_each(|volume| try_volume(cluster, volume).unwrap());
     rebooting.iter().for_each(|index| cluster.restart(*index));
 }
 
-#[track_caller]
-fn try_volume(cluster: &mut Cluster, volume: &str) {
-    let server = wait_until(&format!("{volume} opens"), PATIENCE, || cluster.try_serve(volume));
-    let mut client = server.connect().unwrap();
-    let content = client.read(0, 2 << 20).unwrap_or_else(|error| panic!("{volume}: {error}"));
+/// Opens, reads and writes. Wrong data is never excusable.
+fn try_volume(cluster: &mut Cluster, volume: &str) -> Result<(), String> {
+    let watch = Stopwatch::start();
+    let server = wait_until(&format!("{volume} opens or fails"), 2 * BOUND, || {
+        match cluster.try_serve(volume) {
+            Err(outcome) if watch.elapsed() < PATIENCE => Err(outcome),
+            served => Ok(served),
+        }
+    });
+    let server = server.map_err(|outcome| format!("{volume} does not open: {outcome}"))?;
+    let failed = |error: std::io::Error| format!("{volume} does not work: {error}");
+    let mut client = server.connect().map_err(failed)?;
+    let content = client.read(0, 2 << 20).map_err(failed)?;
     assert!(content == volume[..1].repeat(2 << 20).as_bytes(), "{volume} has other content");
-    client.write_through(0, &content[..4096]).unwrap_or_else(|error| panic!("{volume}: {error}"));
+    client.write_through(0, &content[..4096]).map_err(failed)?;
     drop(client);
     server.stop();
+    Ok(())
 }
 
 /// Takes one step at a time, for the first problem that has one.

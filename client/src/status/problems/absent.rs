@@ -95,7 +95,10 @@ fn of_all(
         let problem = if store.is_some() && has_left && *state == State::Down {
             Some(of_left(&name, &handle, writes_wait))
         } else {
-            let reported = member.and_then(|it| of_member(may_remove, &name, &handle, it, state));
+            let reported = match member {
+                Some(member) => of_member(may_remove, &name, &handle, member, state),
+                None => store.and_then(|store| of_outsider(&store.metadata, &name, seen)),
+            };
             reported.or_else(|| of_absent(may_remove, &name, &handle, &seen.daemon, state))
         };
         let absent = together.iter().filter(|it| is_host || it.daemon == seen.daemon);
@@ -152,6 +155,19 @@ fn of_member(
             files::irreplaceable(name, handle, member.files.irreplaceable.as_ref()?, may_remove)
         }
         _ => return None,
+    })
+}
+
+/// A running peer whose member was removed. Without metadata of its own, it cannot decide about blocks.
+fn of_outsider(metadata: &Metadata, name: &str, seen: &Seen<'_>) -> Option<Problem> {
+    let (daemon, address) = (&seen.daemon, seen.daemon.address.as_ref()?);
+    let is_member = metadata.group.members.iter().any(|member| Some(member.node.0) == daemon.id);
+    let runs = matches!(seen.state, State::Up | State::Isolated);
+    (runs && !is_member && metadata.is_in_ring(daemon.peer()?)).then(|| {
+        ProblemCode::PeerDown.problem(format!(
+            "{name} has left the Raft group, so it moves no blocks, and stops working at its next \
+             start: run 'torusctl peer add {address}'"
+        ))
     })
 }
 

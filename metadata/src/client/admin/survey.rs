@@ -24,6 +24,8 @@ struct Answer {
     members: BTreeSet<String>,
     /// A daemon that was removed may still list the former members, but has no leader.
     has_leader: bool,
+    /// It has been told so.
+    is_removed: bool,
 }
 
 impl Answer {
@@ -33,8 +35,8 @@ impl Answer {
     }
 
     /// The daemon with the highest rank gets the first call.
-    fn rank(&self, asked: usize) -> (bool, usize) {
-        (self.is_large(asked) && self.has_leader, self.members.len())
+    fn rank(&self, asked: usize) -> (bool, bool, usize) {
+        (!self.is_removed, self.is_large(asked) && self.has_leader, self.members.len())
     }
 
     fn has_all(&self, addresses: &[String]) -> bool {
@@ -100,10 +102,13 @@ impl AdminClient {
             silent.remove(address);
             match answer {
                 Ok(Ok(status)) => {
-                    let members = status.members.iter().map(|it| it.address.clone()).collect();
-                    let address = address.to_owned();
-                    let has_leader = status.leader.is_some();
-                    answers.push(Answer { address, cluster: status.cluster, members, has_leader });
+                    answers.push(Answer {
+                        address: address.to_owned(),
+                        cluster: status.cluster,
+                        members: status.members.iter().map(|it| it.address.clone()).collect(),
+                        has_leader: status.leader.is_some(),
+                        is_removed: status.is_removed,
+                    });
                     statuses.push(status);
                 }
                 // Nobody must be advised to create a cluster then.
@@ -214,13 +219,14 @@ mod tests {
     use super::*;
 
     /// Each answer is like `a1abc`: the daemon at `a` belongs to cluster 1, whose members are at `a`, `b` and `c`.
-    /// With `?` at its end, it knows no leader.
+    /// With `?` at its end, it knows no leader. With `!`, it also knows that it was removed.
     fn parse(answers: &str) -> Vec<Answer> {
         let parse = |answer: &str| Answer {
             address: answer[..1].to_owned(),
             cluster: Uuid::from_u128(answer[1..2].parse().unwrap()),
-            members: answer[2..].trim_end_matches('?').chars().map(String::from).collect(),
-            has_leader: !answer.ends_with('?'),
+            members: answer[2..].trim_end_matches(['?', '!']).chars().map(String::from).collect(),
+            has_leader: !answer.ends_with(['?', '!']),
+            is_removed: answer.ends_with('!'),
         };
         answers.split(' ').map(parse).collect()
     }
@@ -267,6 +273,7 @@ mod tests {
         let first = |answers| parse(answers).into_iter().max_by_key(|it| it.rank(4)).unwrap();
         assert_eq!(first("a1acd b1abcd?").address, "a");
         assert_eq!(first("a1a b1abcd?").address, "b", "a has continued on its own");
+        assert_eq!(first("a1a b1abcd!").address, "a", "b knows that it was removed");
     }
 
     #[test]

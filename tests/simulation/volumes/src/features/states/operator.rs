@@ -3,10 +3,11 @@
 //!
 //! - A volume that worked before a change works after it, also while the hosts stop that were let into maintenance.
 //! - A change that was refused because it would stop volumes does stop one, if it is made anyway.
-//! - The disks that were given up with force are destroyed, and those that needed `--lose-data` return in the end. Then no
-//!   page may be lost.
+//! - The disks that were given up with force are destroyed, and those that needed `--lose-data` are kept. Then a
+//!   [`successor`] follows the advice of `status`, and no page may be lost.
 
 mod gate;
+mod successor;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -22,7 +23,7 @@ use torus_simulation::{Isolation, Report, Simulation};
 pub use self::gate::AdmissionBug;
 use self::gate::{Gate, Verdict};
 use super::{Court, hold_court};
-use crate::features::{Checked, line, persist, require};
+use crate::features::{Checked, line, require};
 
 /// This simulation, for batches and the command line.
 pub const OPERATOR: Simulation<AdmissionBug> = Simulation {
@@ -33,6 +34,7 @@ pub const OPERATOR: Simulation<AdmissionBug> = Simulation {
         vec![
             "a change was judged again",
             "a disk was destroyed",
+            "a disk was readmitted",
             "a host in maintenance has stopped",
             "a refusal was needed",
             "data was given up",
@@ -71,7 +73,7 @@ fn simulate(seed: u64, bug: Option<AdmissionBug>, is_verbose: bool) -> Report {
             let orders = operator.draw_orders();
             operator.try_orders(&orders).await.map_err(|why| format!("after {orders:?}: {why}"))?;
         }
-        operator.restore_all().await
+        operator.follow_advice().await
     })
 }
 
@@ -253,35 +255,6 @@ impl Operator<'_> {
         self.court.cluster.execute(Command::SetRing(ring)).await.map_err(line)?;
         self.court.settle().await;
         Ok(())
-    }
-
-    /// Brings all disks that exist back into the ring. Then all data must be there.
-    async fn restore_all(&self) -> Checked {
-        let Self { court, .. } = self;
-        for peer in self.exiled.take() {
-            court.cluster.execute(Command::RegisterPeer(peer)).await.map_err(line)?;
-        }
-        court.heal().await;
-        for node in self.nodes() {
-            if let Verdict::Refused(objections) = self.give(&Order::Add(node)).await? {
-                return Err(format!("node {node} cannot return: {objections:?}"));
-            }
-        }
-        court.settle().await;
-        persist("the return of all data", async || {
-            for subject in court.subjects() {
-                let (volume, verdict) = court.claim(&subject).await?;
-                let is_whole = volume.loss().is_none_or(|loss| loss.parts.is_empty());
-                require(
-                    is_whole,
-                    format!("{} is {verdict:?} with {:?}", subject.name, volume.findings),
-                )?;
-            }
-            Ok(())
-        })
-        .await?;
-        let failure = court.find_failures().await?.into_values().flatten().next();
-        failure.map_or(Ok(()), |failure| Err(format!("in the end, {failure}")))
     }
 }
 

@@ -8,6 +8,10 @@ use torus_client::assessment::{Evidence, assess_on};
 use torus_client::fixtures;
 use torus_client::metadata::Metadata;
 use torus_client::peers::probe::Statuses;
+use torus_client::status;
+use torus_client::status::group::Group;
+use torus_client::status::overview::{Overview, Store};
+use torus_client::status::problems::{Problem, ProblemCode, problems};
 use torus_distributor::{PeerError, Peers, Request, Response, Status};
 use torus_metadata::{
     Answer, Command, Force, HealthReports, MetadataService, Objection, Peer, Presence, Queries,
@@ -110,7 +114,7 @@ impl Gate<'_> {
     /// This simulation has no Raft group, so a daemon without blocks has the only vote.
     pub(super) async fn metadata(&self) -> Checked<Metadata> {
         let meta = &*self.court.cluster.metadata.service;
-        let Ok(Answer::Cluster { global: Some(global), healing, maintenance, .. }) =
+        let Ok(Answer::Cluster { global: Some(global), healing, maintenance, sacrifices, .. }) =
             meta.query(Query::Cluster).await
         else {
             return Err("there is no cluster".to_owned());
@@ -125,20 +129,27 @@ impl Gate<'_> {
         }
         let mut rest = fixtures::metadata(&[]);
         rest.group.members.truncate(1);
+        rest.sacrifices = sacrifices.unwrap_or_default();
         let maintenance = maintenance.unwrap_or_default();
         Ok(Metadata { global, healing, maintenance, ring, former_rings, peers, volumes, ..rest })
     }
 
+    /// What `torusctl status` would report.
+    pub(super) async fn problems(&self) -> Checked<Vec<Problem>> {
+        let (metadata, program) = (self.metadata().await?, self.court.cluster.client(1));
+        let (group, statuses) = (only_voter(), statuses(&metadata, &program).await);
+        program.kill();
+        let peers = status::peers::Peers::new(&metadata, &group, &statuses);
+        let store = Some(Store { metadata, peers, ..fixtures::store(&[], &[]) });
+        let mut found = problems(&Overview { group, store, is_old: false, is_silent: false });
+        found.retain(|it| {
+            it.code != ProblemCode::NoSpareVoter && !it.message.contains("Raft group")
+        });
+        Ok(found)
+    }
+
     async fn evidence(&self, mut metadata: Metadata, program: &Client) -> Evidence {
-        let ask = async |peer: &Peer| {
-            let answer = program.peers.request(peer.id, Request::FullStatus);
-            match timeout(Duration::from_secs(2), answer).await {
-                Ok(Ok(Response::FullStatus(status))) => (peer.id, Ok(status)),
-                _ => (peer.id, Err(PeerError::NoReply)),
-            }
-        };
-        let mut statuses: Statuses =
-            join_all(metadata.peers.iter().map(ask)).await.into_iter().collect();
+        let mut statuses = statuses(&metadata, program).await;
         match self.bug {
             Some(AdmissionBug::DownIgnored) => {
                 let usual: Option<Status> = statuses.values().flatten().next().copied();
@@ -158,6 +169,21 @@ impl Gate<'_> {
             Some(AdmissionBug::VolumesHidden) => metadata.volumes.clear(),
             _ => {}
         }
-        Evidence::new(fixtures::group(&[true]), metadata, statuses, HealthReports::default())
+        Evidence::new(only_voter(), metadata, statuses, HealthReports::default())
     }
+}
+
+fn only_voter() -> Group {
+    fixtures::group(&[true])
+}
+
+async fn statuses(metadata: &Metadata, program: &Client) -> Statuses {
+    let ask = async |peer: &Peer| {
+        let answer = program.peers.request(peer.id, Request::FullStatus);
+        match timeout(Duration::from_secs(2), answer).await {
+            Ok(Ok(Response::FullStatus(status))) => (peer.id, Ok(status)),
+            _ => (peer.id, Err(PeerError::NoReply)),
+        }
+    };
+    join_all(metadata.peers.iter().map(ask)).await.into_iter().collect()
 }
