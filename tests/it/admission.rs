@@ -194,6 +194,11 @@ fn maintenance_lets_hosts_reboot_only_in_turn() {
     cluster.restart(1);
     cluster.ctl_line("cluster maintenance off --host 127.0.0.2").success();
     assert_eq!(next.wait(BOUND), 0, "{}", next.log());
+    cluster.stop(1);
+    let again = cluster.ctl_line(&format!("{} --wait --timeout 1s", lock(3)));
+    assert!(again.code != 0 && again.stderr.contains("still must not stop"), "{again}");
+    cluster.restart(1);
+    cluster.ctl_within(BOUND, &Vec::from_iter(format!("{} --wait", lock(3)).split(' '))).success();
     cluster.kill9(2);
     wait_until("there is a leader", BOUND, || match cluster.ctl_line("volume list") {
         listed if listed.code == 0 => Ok(()),

@@ -11,7 +11,7 @@ use torus_metadata::{Command, Effect, Force, Objection, Refusal};
 use crate::admission::{admit, objections};
 use crate::advice::refused;
 use crate::clock::now_ms;
-use crate::cluster::{Cluster, now};
+use crate::cluster::{Cluster, now, overrule};
 use crate::metadata::{Daemon, Metadata};
 use crate::observer::Observer;
 use crate::peer_name::PeerName;
@@ -83,6 +83,7 @@ pub async fn begin_when_safe(
             {
                 return Ok(Err(failure));
             }
+            check_renewal(cluster, &metadata, host).await?;
             begin_with(cluster, &metadata, host, time, Force::No).await.map(Ok)
         };
         let failure: Failure = match attempt.await {
@@ -103,6 +104,24 @@ pub async fn begin_when_safe(
         }
         sleep(PAUSE).await;
     }
+}
+
+/// A host can always renew its lock. But another one may have failed since it got it, so it may have to wait before it stops.
+async fn check_renewal(
+    cluster: &Cluster,
+    metadata: &Metadata,
+    host: &PeerName,
+) -> Result<(), Failure> {
+    let mut hosts = machine(metadata, host)?;
+    hosts.retain(|host| metadata.maintenance.contains_key(host));
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    let mut daemons = metadata.daemons();
+    daemons.retain(|daemon| daemon.host().is_some_and(|host| hosts.contains(host)));
+    let stopping = daemons.into_iter().filter_map(|daemon| daemon.address).collect();
+    let found = objections(cluster, Effect { stopping, ..Effect::default() }, None).await?;
+    overrule(found, Force::No).map(drop).map_err(|refusal| refused(&refusal))
 }
 
 /// Why waiting would not help.

@@ -65,6 +65,21 @@ fn every_command_is_understood() {
         "watch heads lock --from 7",
         expect!["Watch(WatchArguments { kinds: [Heads, Locks], from: Some(7) })"],
     );
+    check("ring get", expect!["Ring(Get)"]);
+    check(
+        "ring set-replication 3",
+        expect!["Ring(SetReplication { replication: 3, dry_run: DryRun { dry_run: false } })"],
+    );
+
+    check("status", expect!["Status(StatusArguments { check: false })"]);
+    check("status --check", expect!["Status(StatusArguments { check: true })"]);
+    check("health", expect!["Health"]);
+    check("version", expect!["Version"]);
+    check("completion bash", expect!["Completion { shell: Bash }"]);
+}
+
+#[test]
+fn the_commands_for_peers_are_understood() {
     check("peer list", expect!["Peer(List)"]);
     check(
         "peer add 127.0.0.1:40001 00000000-0000-0000-0000-000000000002",
@@ -102,17 +117,6 @@ fn every_command_is_understood() {
             r#"Peer(Blocks { peer: Address(Address("127.0.0.1:40001")), with_places: true })"#
         ]],
     );
-    check("ring get", expect!["Ring(Get)"]);
-    check(
-        "ring set-replication 3",
-        expect!["Ring(SetReplication { replication: 3, dry_run: DryRun { dry_run: false } })"],
-    );
-
-    check("status", expect!["Status(StatusArguments { check: false })"]);
-    check("status --check", expect!["Status(StatusArguments { check: true })"]);
-    check("health", expect!["Health"]);
-    check("version", expect!["Version"]);
-    check("completion bash", expect!["Completion { shell: Bash }"]);
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn of_member(
 fn of_outsider(metadata: &Metadata, name: &str, seen: &Seen<'_>) -> Option<Problem> {
     let (daemon, address) = (&seen.daemon, seen.daemon.address.as_ref()?);
     let is_member = metadata.group.members.iter().any(|member| Some(member.node.0) == daemon.id);
-    let runs = matches!(seen.state, State::Up | State::Isolated);
+    let runs = matches!(seen.state, State::Up | State::Isolated | State::Starting);
     (runs && !is_member && metadata.is_in_ring(daemon.peer()?)).then(|| {
         ProblemCode::PeerDown.problem(format!(
             "{name} has left the Raft group, so it moves no blocks, and stops working at its next \
