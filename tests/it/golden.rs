@@ -35,6 +35,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("history", Part::History),
     ("0.3.0", Part::History),
     ("level-11", Part::History),
+    ("sacrifices", Part::Sacrifices),
 ];
 
 /// Each archive in `tests/golden/coded`.
@@ -65,6 +66,7 @@ enum Part {
     States,
     Homes,
     History,
+    Sacrifices,
 }
 
 type Check = fn(&Archive);
@@ -88,6 +90,7 @@ const CHECKS: &[(Part, Check)] = &[
     (Part::States, check_states),
     (Part::Homes, check_homes),
     (Part::History, check_history),
+    (Part::Sacrifices, check_sacrifices),
 ];
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -268,6 +271,12 @@ fn check_job(archive: &Archive) {
 }
 
 /// A new census would find the loss again, but not that it was acknowledged.
+fn check_sacrifices(archive: &Archive) {
+    let repair = archive.ctl("volume repair rotten");
+    assert!(repair.stdout.contains("a removed peer (127.0.0.78:11999)"), "{repair}");
+    archive.says("--json cluster get", "\"reserve_lent_until_ms\": 1");
+}
+
 fn check_states(archive: &Archive) {
     archive.says("status", "Cluster   golden");
     archive.says("--json notify list", "ntfy");
