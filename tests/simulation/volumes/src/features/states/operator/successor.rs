@@ -71,7 +71,7 @@ impl Operator<'_> {
         Ok(true)
     }
 
-    /// Commands with a placeholder, and those that only look, change nothing.
+    /// Commands that name no volume, and those that only look, change nothing.
     async fn type_in(&self, command: &str) -> Checked<bool> {
         let orders = match Vec::from_iter(command.split(' '))[..] {
             ["peer", "add", ref names @ ..] => {
@@ -92,6 +92,10 @@ impl Operator<'_> {
                 let volume = self.court.site.volume(name).await?.id;
                 let copies = copies.parse().map_err(line)?;
                 vec![Order::Set(volume, VolumeSetting::Copies(Some(copies)))]
+            }
+            ["volume", "set", name, "--class", "CLASS"] if name != "VOLUME" => {
+                let volume = self.court.site.volume(name).await?.id;
+                vec![Order::Set(volume, VolumeSetting::Class(None))]
             }
             _ => Vec::new(),
         };
