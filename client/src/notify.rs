@@ -5,6 +5,7 @@ pub mod delivery;
 mod format;
 mod message;
 mod news;
+pub mod outbox;
 mod pending;
 mod webhook;
 
@@ -16,9 +17,10 @@ use serde::Serialize;
 use torus_backup::{Row, Value, insert};
 use torus_metadata::{FeatureLevel, Table};
 
-pub use self::channel::{Channel, ChannelOptions, Extras, NewChannel};
+pub use self::channel::{Channel, ChannelOptions, Extras, NewChannel, Undelivered};
 use self::delivery::{DeliveryState, News};
 pub use self::message::Message;
+use self::outbox::Setback;
 use crate::cluster::{Cluster, wait_for};
 use crate::declare::record;
 use crate::metadata::Metadata;
@@ -98,6 +100,9 @@ pub enum Relay {
     Done {
         #[n(0)]
         delivered_ms: Option<u64>,
+        /// Older versions do not say it.
+        #[n(1)]
+        setback: Option<Setback>,
     },
 }
 

@@ -74,7 +74,7 @@ impl Monitor {
                 tokio::join!(
                     this.look_when_wanted(),
                     this.follow_log_filters(),
-                    notifier::run(Arc::clone(&this), client.clone(), notify_dir),
+                    notifier::run(Arc::clone(&this), client.clone(), notify_dir, &data_dir),
                     outages::run(&this, client.clone(), &data_dir),
                     recorder::run(&this, client)
                 )

@@ -25,13 +25,17 @@ pub(crate) struct Webhook {
     messages: Arc<Mutex<Vec<Value>>>,
     /// The first line and the headers of all requests.
     heads: Arc<Mutex<String>>,
+    /// The status and the headers of its answers. `None`: it accepts.
+    refusal: Arc<Mutex<Option<&'static str>>>,
 }
 
 impl Webhook {
     pub(crate) fn start() -> Self {
         let (listener, messages) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::default());
         let heads = Arc::<Mutex<String>>::default();
+        let refusal = Arc::<Mutex<Option<&str>>>::default();
         let this = Self {
+            refusal: Arc::clone(&refusal),
             heads: Arc::clone(&heads),
             url: format!("http://{}/secret", listener.local_addr().unwrap()),
             messages: Arc::clone(&messages),
@@ -50,7 +54,8 @@ impl Webhook {
                     };
                     messages.lock().unwrap().push(message);
                 }
-                drop(stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n"));
+                let answer = refusal.lock().unwrap().unwrap_or("204 No Content");
+                drop(write!(stream, "HTTP/1.1 {answer}\r\nConnection: close\r\n\r\n"));
             }
         });
         this
@@ -58,7 +63,7 @@ impl Webhook {
 
     /// Waits until exactly so many problems with this code have `began` or `ended`.
     #[track_caller]
-    fn wait_for(&self, list: &str, code: &str, count: usize) {
+    pub(crate) fn wait_for(&self, list: &str, code: &str, count: usize) {
         wait_until(&format!("{count} {code} {list}"), BOUND, || {
             let messages = self.messages.lock().unwrap();
             let found = messages
@@ -299,4 +304,79 @@ fn a_webhook_gets_its_secret_headers_the_name_of_the_cluster_and_heartbeats() {
         assert!(!heads.contains("secret-"), "{heads}");
         if heads.matches("GET /secret").count() > 1 { Ok(()) } else { Err(heads) }
     });
+}
+
+/// Three hosts with a volume.
+fn three_hosts() -> Cluster {
+    let mut cluster = Cluster::bare("128MiB");
+    (1..=3).for_each(|host| _ = cluster.add_daemon_on(host, &[]));
+    cluster.form(&ClusterOptions { replication: 3, ..ClusterOptions::default() });
+    cluster.fill("db", 4, "d");
+    cluster.wait_until_healthy(BOUND);
+    cluster
+}
+
+#[test]
+fn a_pause_is_kept_and_an_incident_is_resolved_although_its_request_has_failed() {
+    let (mut cluster, hook) = (three_hosts(), Webhook::start());
+    let key = cluster.folder().join("key");
+    fs::write(&key, "0123456789abcdef0123456789abcdef").unwrap();
+    let add = format!("notify add pager --webhook {} --format pagerduty --after 2s", hook.url);
+    cluster.ctl_line(&format!("{add} --no-test --routing-key-file {}", key.display())).success();
+    *hook.refusal.lock().unwrap() = Some("429 Too Many Requests\r\nRetry-After: 3000");
+    let follower = (cluster.leader() + 1) % 3;
+    cluster.kill9(follower);
+    wait_for_problem(&cluster, "notify-failing", "asks for a pause of 50m");
+    cluster.restart(follower);
+    cluster.wait_until_healthy(BOUND);
+    cluster.ctl(&["member", "transfer-leader", &cluster.address(follower)]).success();
+    let run = cluster.ctl(&["peer", "workers", "--run", "notifications"]);
+    assert!(run.stderr.contains("do not reach pager"), "{run}");
+    let trigger = hook.messages.lock().unwrap().clone();
+    assert_eq!(trigger.len(), 1, "{trigger:#?}");
+
+    // A test that arrives ends the pause.
+    *hook.refusal.lock().unwrap() = None;
+    cluster.ctl_line("notify test pager").success();
+    wait_until("the incident is resolved", BOUND, || {
+        let all = hook.messages.lock().unwrap().clone();
+        let resolves = |it: &Value| {
+            it["event_action"] == "resolve" && it["dedup_key"] == trigger[0]["dedup_key"]
+        };
+        if all.iter().any(resolves) { Ok(()) } else { Err(format!("{all:#?}")) }
+    });
+}
+
+#[test]
+fn what_was_told_without_a_majority_is_resolved_after_a_restart() {
+    let (mut cluster, hook) = (three_hosts(), Webhook::start());
+    cluster.ctl_line(&format!("notify add chat --webhook {} --after 2s", hook.url)).success();
+    [1, 2].into_iter().for_each(|index| cluster.kill9(index));
+    hook.wait_for("began", "no-quorum", 1);
+    cluster.kill9_all();
+    cluster.restart_all();
+    hook.wait_for("ended", "no-quorum", 1);
+    assert!(!cluster.data_dir(0).join("metadata/notified").exists());
+}
+
+#[test]
+fn reboots_by_the_guide_send_nothing_critical() {
+    let (mut cluster, hook) = (three_hosts(), Webhook::start());
+    let server = cluster.serve("db");
+    cluster.ctl_line(&format!("notify add chat --webhook {} --after 10s", hook.url)).success();
+    for index in 0..3 {
+        let host = format!("--host 127.0.0.{}", index + 1);
+        cluster.ctl_line(&format!("cluster maintenance on {host} --wait")).success();
+        cluster.stop(index);
+        wait_for_event(&cluster, &format!("({}) is lost", cluster.address(index)));
+        server.connect().unwrap().write_through(0, &[7; 4096]).unwrap();
+        cluster.restart(index);
+        cluster.wait_until_healthy(BOUND);
+        cluster.ctl_line(&format!("cluster maintenance off {host}")).success();
+    }
+    server.stop();
+    cluster.run_worker("notifications");
+    let messages = hook.messages.lock().unwrap().clone();
+    assert_eq!(messages.len(), 1, "only the test is expected: {messages:#?}");
+    assert!(!cluster.ctl_line("events --severity critical").stdout.contains("critical"));
 }

@@ -21,7 +21,9 @@ use torus_metadata::Table;
 pub use self::options::{ChannelOptions, NewChannel};
 use super::Message;
 use super::format::Format;
-use super::webhook::{self, Service, origin};
+use super::outbox::Setback;
+use super::webhook::{self, Rejected, Service, origin};
+use crate::clock::span;
 use crate::status::problem::Severity;
 use crate::text::count;
 use crate::{Failure, checks};
@@ -74,6 +76,20 @@ pub struct Mail {
     login: Option<(String, String)>,
 }
 
+/// A message that has failed.
+#[derive(Clone, Debug)]
+pub struct Undelivered {
+    /// One short line.
+    pub why: String,
+    pub setback: Setback,
+}
+
+impl From<String> for Undelivered {
+    fn from(why: String) -> Self {
+        Self { why, setback: Setback::Refused }
+    }
+}
+
 fn program(name: &str) -> Result<String, &'static str> {
     checks::volume_name(name).map(|()| name.to_owned()).map_err(
         |_| "put the program into /etc/torus/notify on every host, and write only its name",
@@ -104,18 +120,28 @@ impl Channel {
         self.extras().is_some_and(|extras| extras.service.format == Format::Alertmanager)
     }
 
+    /// Whether the receiver takes one request for each alert, and keeps it open until it is resolved.
+    pub fn takes_events(&self) -> bool {
+        self.extras().is_some_and(|extras| extras.service.format == Format::PagerDuty)
+    }
+
     /// Calls the heartbeat address, if there is one.
     pub async fn send_heartbeat(&self) -> Result<(), String> {
         let Some(url) = self.extras().and_then(|extras| extras.heartbeat.as_ref()) else {
             return Ok(());
         };
-        in_time(webhook::get(url)).await.map_err(|why| format!("the heartbeat fails: {why}"))
+        in_time(webhook::get(url)).await.map_err(|it| format!("the heartbeat fails: {}", it.why))
     }
 
     /// `programs` is the directory of commands. The error is one short line. A test message also tests the heartbeat.
     pub async fn send(&self, message: &Message, programs: &Path) -> Result<(), String> {
+        self.attempt(message, programs).await.map_err(|it| it.why)
+    }
+
+    /// The same with an error that says when to try again.
+    pub async fn attempt(&self, message: &Message, programs: &Path) -> Result<(), Undelivered> {
         in_time(self.deliver(message, programs, &Service::default())).await?;
-        if message.news.is_test() { self.send_heartbeat().await } else { Ok(()) }
+        if message.news.is_test() { Ok(self.send_heartbeat().await?) } else { Ok(()) }
     }
 
     async fn deliver(
@@ -137,11 +163,20 @@ impl Channel {
     }
 }
 
-async fn in_time(sending: impl Future<Output = Result<(), Failure>>) -> Result<(), String> {
-    let sent =
-        timeout(TIMEOUT, sending).await.map_err(|_| format!("no answer within {TIMEOUT:?}"))?;
+async fn in_time(sending: impl Future<Output = Result<(), Failure>>) -> Result<(), Undelivered> {
+    let sent = timeout(TIMEOUT, sending).await.map_err(|_| Undelivered {
+        why: format!("no answer within {TIMEOUT:?}"),
+        setback: Setback::Unconfirmed,
+    })?;
     sent.map_err(|failure| {
-        failure.line().trim().replace(char::is_control, " ").chars().take(FAILURE_MAX).collect()
+        let line = failure.line().trim().replace(char::is_control, " ");
+        let why: String = line.chars().take(FAILURE_MAX).collect();
+        let Some(pause) = failure.cause::<Rejected>().and_then(|it| it.pause) else {
+            return why.into();
+        };
+        let pause_ms = pause.as_millis().try_into().unwrap_or(u64::MAX);
+        let why = format!("{why}, and asks for a pause of {}", span(pause_ms));
+        Undelivered { why, setback: Setback::Throttled { pause_ms } }
     })
 }
 

@@ -5,12 +5,16 @@
 //!
 //! Each problem has its own limits. The start of a problem is never held back. If it keeps recurring, its end is,
 //! so the last word about a problem that lasts is never "resolved".
+//!
+//! A message that fails may have arrived, whole or in part. So each alert counts as *loose* from before its first attempt, until
+//! the receiver has confirmed its start or its end.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 
+use super::message::what;
 pub use super::news::{Entry, News};
 use super::news::{Impact, Key};
 pub use super::pending::PendingAlerts;
@@ -23,8 +27,12 @@ const STARTS: Rate = Rate { interval_ms: 2 * 3_600_000, burst: 3 };
 const HOLD_MS: u64 = 30 * 60_000;
 /// For a problem that becomes worse, but not much worse than it has been before.
 const GROWTH: Rate = Rate { interval_ms: HOLD_MS, burst: 3 };
-/// Some services take one request for each change. Further changes follow in the next message.
+/// Further changes follow in the next message.
 const CHANGES_MAX: usize = 50;
+/// Keeps the record small while a receiver fails for weeks.
+const LOOSE_MAX: usize = 256;
+/// The longest pause that a receiver can ask for.
+pub(super) const PAUSE_MAX_MS: u64 = 3_600_000;
 
 /// What a receiver was told.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -42,6 +50,24 @@ pub struct DeliveryState {
     #[n(3)]
     #[cbor(default)]
     announcements: BTreeMap<Key, Entry>,
+    /// The alerts that the receiver may have open besides those above, the oldest first.
+    #[n(4)]
+    #[cbor(default)]
+    loose: Vec<Loose>,
+    /// The end of the pause that the receiver has asked for.
+    #[n(5)]
+    #[cbor(default)]
+    paused_until_ms: u64,
+}
+
+/// An alert that has to be resolved, unless it becomes the open one of its problem.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+struct Loose {
+    #[n(0)]
+    entry: Entry,
+    /// When it was sent, if it stands for no problem. People get some time to see it.
+    #[n(1)]
+    announced_ms: Option<u64>,
 }
 
 /// What limits the messages about one problem.
@@ -71,19 +97,24 @@ impl DeliveryState {
             !history.is_ahead_of(now_ms)
                 && (self.open.contains_key(key) || history.starts_ms > now_ms)
         });
+        // With one event in each message, the receiver confirms each.
+        let most = if pending.takes_events { 1 } else { CHANGES_MAX };
+        while news.changes() < most
+            && let Some((_, entry)) = then.announcements.pop_first()
+        {
+            then.note_announcement(&entry, pending, now_ms);
+            news.began.push(entry);
+        }
         let mut unchanged = self.known(pending);
         let mut due: Vec<_> = pending.seen.iter().filter(|(_, seen)| seen.is_due).collect();
         due.sort_by_key(|(_, seen)| Reverse(seen.entry.severity()));
-        news.began.extend(std::mem::take(&mut then.announcements).into_values());
         for (key, seen) in due {
-            if news.changes() >= CHANGES_MAX {
-                break;
-            }
             let history = then.histories.entry(key.clone()).or_default();
             let entry = match unchanged.get(key) {
+                _ if news.changes() >= most => break,
                 None => history.begin(seen.entry.clone(), now_ms),
                 Some(told) if history.admit_worse(told.impact(), seen.entry.impact(), now_ms) => {
-                    news.replaced.push(told.clone());
+                    news.replaced.extend((!pending.takes_events).then(|| told.clone()));
                     seen.entry.clone()
                 }
                 // It may have ended and begun again during the hold.
@@ -94,26 +125,116 @@ impl DeliveryState {
                 Some(_) => continue,
             };
             unchanged.remove(key);
-            then.open.insert(key.clone(), entry.clone());
-            news.began.push(entry);
+            news.began.push(then.raise(entry, pending));
         }
         for (key, told) in unchanged {
             let is_held = then.histories.get(&key).is_some_and(|history| history.is_held(now_ms));
-            if pending.has_ended(&key) && !is_held && news.changes() < CHANGES_MAX {
+            if pending.has_ended(&key) && !is_held && news.changes() < most {
                 then.open.remove(&key);
+                then.loose.retain(|it| pending.takes_events || it.entry.key() != key);
                 news.ended.push(told);
             } else {
                 news.open.push(told);
             }
         }
+        then.resolve_loose(&mut news, pending, most, now_ms);
         for list in [&mut news.ended, &mut news.open] {
             list.sort_by_key(|entry| Reverse(entry.severity()));
         }
         for (key, _) in pending.seen.iter().filter(|(_, seen)| seen.is_due) {
-            let is_told = then.open.contains_key(key) || news.changes() >= CHANGES_MAX;
+            let is_told = then.open.contains_key(key) || news.changes() >= most;
             assert!(is_told, "a problem that lasts is held back, or reported as resolved");
         }
         (news.changes() > 0).then_some((news, then))
+    }
+
+    /// Makes this the open alert of its problem. It keeps the name that the cluster had for the former ones.
+    fn raise(&mut self, mut entry: Entry, pending: &PendingAlerts) -> Entry {
+        let key = entry.key();
+        let loose = self.loose.iter().map(|it| &it.entry).find(|it| it.key() == key);
+        let former = self.open.get(&key).or(loose).and_then(|it| it.cluster.clone());
+        entry.cluster = former.or_else(|| pending.cluster.clone());
+        if let Some(replaced) = self.open.insert(key.clone(), entry.clone()) {
+            self.loosen(&Entry { subject: key.1.clone(), ..replaced }, None);
+        }
+        // Other services forget an alert that is not repeated, or have none.
+        let stays = |it: &Entry| it.key() != key || (pending.takes_events && !it.is_alert(&entry));
+        self.loose.retain(|it| stays(&it.entry));
+        entry
+    }
+
+    fn resolve_loose(
+        &mut self,
+        news: &mut News,
+        pending: &PendingAlerts,
+        most: usize,
+        now_ms: u64,
+    ) {
+        self.loose.retain(|Loose { entry, announced_ms }| {
+            let is_over = match (announced_ms, self.open.get(&entry.key())) {
+                (Some(at_ms), _) => now_ms.abs_diff(*at_ms) >= HOLD_MS,
+                (None, Some(open)) => pending.takes_events && !open.is_alert(entry),
+                (None, None) => pending.has_ended(&entry.key()),
+            };
+            let is_told = news.ended.iter().any(|it| it.key() == entry.key());
+            let is_resolved = is_over && news.changes() < most;
+            news.ended.extend((is_resolved && !is_told).then(|| entry.clone()));
+            !is_resolved
+        });
+    }
+
+    fn loosen(&mut self, entry: &Entry, announced_ms: Option<u64>) {
+        if let Some(known) = self.loose.iter_mut().find(|it| it.entry.is_alert(entry)) {
+            known.announced_ms = announced_ms.or(known.announced_ms);
+        } else {
+            // A resolution gives no advice.
+            let entry = Entry { message: what(entry), ..entry.clone() };
+            self.loose.push(Loose { entry, announced_ms });
+            self.loose.drain(..self.loose.len().saturating_sub(LOOSE_MAX));
+        }
+    }
+
+    /// Notes an alert that no end of a problem will resolve.
+    pub(super) fn note_announcement(
+        &mut self,
+        entry: &Entry,
+        pending: &PendingAlerts,
+        now_ms: u64,
+    ) {
+        if pending.takes_events {
+            self.loosen(entry, Some(now_ms));
+        }
+    }
+
+    /// Notes that a message is about to be sent, and so may arrive even if it fails.
+    pub(super) fn attempt(&mut self, news: &News, pending: &PendingAlerts, now_ms: u64) {
+        for entry in &news.began {
+            match self.announcements.contains_key(&entry.key()) {
+                true => self.note_announcement(entry, pending, now_ms),
+                false => self.loosen(entry, None),
+            }
+        }
+        // If such a problem returns, the receiver has to be told again.
+        for entry in &news.ended {
+            if self.open.get(&entry.key()).is_some_and(|open| open.impact() == entry.impact()) {
+                self.open.remove(&entry.key());
+            }
+            self.loosen(entry, None);
+        }
+    }
+
+    /// A pause that seems longer than any can be was noted by a clock that was ahead.
+    pub(super) fn is_paused(&self, now_ms: u64) -> bool {
+        (1..=2 * PAUSE_MAX_MS).contains(&self.paused_until_ms.saturating_sub(now_ms))
+    }
+
+    #[cfg(test)]
+    pub(super) fn forget_loose(&mut self) {
+        self.loose.clear();
+    }
+
+    pub(super) fn pause_until(&mut self, until_ms: u64) {
+        self.paused_until_ms = until_ms;
     }
 
     /// A message that only repeats the open problems, if there are any.
@@ -158,7 +279,22 @@ impl DeliveryState {
 
     /// Takes over what a daemon has told since it read `before`. Another one may have told something else meanwhile.
     pub fn merge(&mut self, before: &Self, after: &Self) {
+        let own = self.open.clone();
         merge(&mut self.open, &before.open, &after.open);
+        self.loose.retain(|it| after.loose.contains(it) || !before.loose.contains(it));
+        for it in after.loose.iter().filter(|it| !before.loose.contains(it)) {
+            self.loosen(&it.entry, it.announced_ms);
+        }
+        // The daemon could not resolve the alerts that it did not know of.
+        for (key, entry) in &own {
+            let is_in = |state: &Self| state.open.get(key).is_some_and(|it| it.is_alert(entry));
+            if !is_in(before) && !is_in(self) {
+                self.loosen(entry, None);
+            }
+        }
+        if after.paused_until_ms != before.paused_until_ms {
+            self.paused_until_ms = after.paused_until_ms;
+        }
         merge(&mut self.histories, &before.histories, &after.histories);
         merge(&mut self.announcements, &before.announcements, &after.announcements);
     }

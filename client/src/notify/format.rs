@@ -52,7 +52,6 @@ impl From<Value> for Post {
 }
 
 impl Format {
-    /// They can be sent in any order.
     pub(super) fn posts(self, message: &Message, routing_key: Option<&str>) -> Vec<Post> {
         match self {
             Self::Json => vec![json!(message).into()],
@@ -72,7 +71,7 @@ fn alertmanager(message: &Message) -> Post {
         json!({
             "labels": {
                 "alertname": format!("torus-{}", entry.code),
-                "cluster": source(message),
+                "cluster": entry.cluster.clone().unwrap_or_else(|| source(message)),
                 "subject": entry.subject,
                 "severity": service_severity(entry),
                 "extent": entry.extent.to_string(),
@@ -178,19 +177,16 @@ fn pagerduty(message: &Message, routing_key: Option<&str>) -> Vec<Post> {
 
 /// The new alerts. A problem that has become worse is one, as a service notifies nobody of changes to an alert that it has.
 fn raised(message: &Message) -> Vec<Entry> {
-    if !message.news.is_test() {
-        return message.news.began.clone();
+    match message.news.is_test() {
+        true => vec![Entry::of_test(message.at_ms)],
+        false => message.news.began.clone(),
     }
-    let text = "this is a test message".to_owned();
-    vec![Entry::new("test".to_owned(), utc(message.at_ms), Severity::Notice, text)]
 }
 
 /// The alerts that are over, or that others have replaced.
 fn resolved(Message { news, .. }: &Message) -> impl Iterator<Item = &Entry> {
     // After a relapse, the new alert can be the same as the old one.
-    let is_raised = |told: &Entry| {
-        news.began.iter().any(|new| new.key() == told.key() && new.impact() == told.impact())
-    };
+    let is_raised = |told: &Entry| news.began.iter().any(|new| new.is_alert(told));
     news.ended.iter().chain(news.replaced.iter().filter(move |told| !is_raised(told)))
 }
 

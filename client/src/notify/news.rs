@@ -4,6 +4,7 @@ use minicbor::{Decode, Encode};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
+use crate::clock::utc;
 use crate::status::problem::Severity;
 
 /// The code and the subject of a problem.
@@ -29,13 +30,27 @@ pub struct Entry {
     #[n(5)]
     #[cbor(default)]
     pub extent: u64,
+    /// What the cluster was called when the problem began. Alertmanager knows the alert by that.
+    #[n(6)]
+    pub(super) cluster: Option<String>,
 }
 
 impl Entry {
     pub fn new(code: String, subject: String, severity: Severity, message: String) -> Self {
         let critical = severity == Severity::Critical;
         let is_notice = severity == Severity::Notice;
-        Self { code, critical, message, is_notice, subject, extent: 0 }
+        Self { code, critical, message, is_notice, subject, extent: 0, cluster: None }
+    }
+
+    /// What services that know only alerts get for a test message of this time.
+    pub(super) fn of_test(at_ms: u64) -> Self {
+        let text = "this is a test message".to_owned();
+        Self::new("test".to_owned(), utc(at_ms), Severity::Notice, text)
+    }
+
+    /// Whether services take both for the same alert.
+    pub(super) fn is_alert(&self, other: &Self) -> bool {
+        (&self.code, &self.subject, self.impact()) == (&other.code, &other.subject, other.impact())
     }
 
     pub fn severity(&self) -> Severity {

@@ -17,6 +17,10 @@ pub struct PendingAlerts {
     pub severity: Option<Severity>,
     /// The hosts that are in maintenance.
     pub silenced: BTreeSet<String>,
+    /// The name of the cluster, or else its ID.
+    pub cluster: Option<String>,
+    /// Whether the service takes one request for each alert, and keeps it open until it is resolved.
+    pub takes_events: bool,
     pub(super) seen: BTreeMap<Key, PendingAlert>,
     /// Since when all looks have shown the whole cluster.
     complete_since_ms: Option<u64>,

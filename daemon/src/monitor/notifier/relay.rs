@@ -3,26 +3,28 @@
 use std::time::Duration;
 
 use torus_backup::Row;
+use torus_client::clock::now_ms;
 use torus_client::cluster::wait_for;
 use torus_client::notify::delivery::News;
+use torus_client::notify::outbox::Setback;
 use torus_client::notify::{Receiver, Relay};
 use torus_client::status::problems::Severity;
 use torus_client::status::state::State;
 
-use super::{Notifier, Outbox, Sample, TICK};
+use super::{Attempts, Notifier, Sample, TICK};
 
 /// For the peer to notice, to look at the cluster, and to send.
 const TIMEOUT: Duration = Duration::from_secs(35);
 
 impl Notifier {
-    /// Asks one peer, and after a failure the next. Returns the time of the delivery.
+    /// Asks one peer, and after a failure the next. Returns the time of the delivery, if that peer has answered.
     pub(super) async fn relay(
         &self,
         name: &str,
-        outbox: &mut Outbox,
+        attempts: &mut Attempts,
         sample: &Sample,
         news: News,
-    ) -> Option<u64> {
+    ) -> Option<Result<u64, Setback>> {
         let own = self.monitor.address.as_str();
         let members = &sample.overview.as_ref().filter(|it| !it.is_old)?.group.members;
         let mut others: Vec<_> = members
@@ -31,8 +33,8 @@ impl Notifier {
             .map(|it| &it.address)
             .collect();
         others.sort_by_key(|address| host(address) == host(own));
-        let next = others[outbox.failed_relays.checked_rem(others.len())?];
-        let peer = outbox
+        let next = others[attempts.failed_relays.checked_rem(others.len())?];
+        let peer = attempts
             .good_relay
             .take()
             .filter(|it| others.contains(&it))
@@ -41,14 +43,18 @@ impl Notifier {
         self.agreed.update(name, |it: &mut Receiver| it.relay = Some(asked.clone())).await.ok()?;
         let outcome = async || {
             Ok(match self.local.get::<Receiver>(name).await?.and_then(|it| it.value.relay) {
-                Some(Relay::Done { delivered_ms }) => Some(delivered_ms),
+                Some(Relay::Done { delivered_ms, setback }) => {
+                    Some(delivered_ms.ok_or(setback.unwrap_or(Setback::Refused)))
+                }
                 _ => None,
             })
         };
-        let delivered_ms = wait_for(TIMEOUT, outcome).await.ok().flatten().flatten();
-        outbox.good_relay = delivered_ms.and(Some(peer));
-        outbox.failed_relays += usize::from(delivered_ms.is_none());
-        delivered_ms
+        let outcome = wait_for(TIMEOUT, outcome).await.ok().flatten();
+        // A peer that was asked for a pause does reach the receiver.
+        let is_good = matches!(outcome, Some(Ok(_) | Err(Setback::Throttled { .. })));
+        attempts.good_relay = is_good.then_some(peer);
+        attempts.failed_relays += usize::from(!is_good);
+        outcome
     }
 
     /// That of a former leader would be outdated when its peer returns.
@@ -71,11 +77,12 @@ impl Notifier {
         if self.agreed.commit(vec![taken.save()]).await.is_err() {
             return;
         }
-        let delivered_ms =
-            self.send(&row.key, Severity::of(&sample.problems), news.clone()).await.ok();
+        let sent =
+            self.send_at(now_ms(), &row.key, Severity::of(&sample.problems), news.clone()).await;
+        let (delivered_ms, setback) = (sent.clone().ok(), sent.err().map(|it| it.setback));
         let finish = |it: &mut Receiver| {
             if matches!(it.relay, Some(Relay::Taken)) {
-                it.relay = Some(Relay::Done { delivered_ms });
+                it.relay = Some(Relay::Done { delivered_ms, setback });
             }
         };
         // If this fails, the leader repeats the message.
