@@ -9,8 +9,12 @@ mod lists;
 mod parameters;
 mod recovery;
 mod snapshots;
+mod states;
 mod volumes;
 
+use std::collections::BTreeMap;
+
+use serde_json::Value;
 use tokio::sync::OnceCell;
 use tonic::Status;
 use torus_blockstore::VolumeId;
@@ -19,6 +23,7 @@ use torus_client::cluster::Cluster;
 use torus_client::volumes::warning::Warning;
 use torus_metadata::{FeatureLevel, Queries, Refusal, Volume};
 
+use self::api::{Api, text};
 use crate::keyed_lock::KeyedLock;
 use crate::service::serve_calls;
 use crate::wire::{self, controller_server, group_controller_server};
@@ -74,6 +79,19 @@ impl Controller {
             ))
         };
         self.handles.get_or_try_init(read).await
+    }
+
+    /// The references to the claims of the volumes.
+    async fn claims(&self, api: &Api, driver: &str) -> Result<BTreeMap<VolumeId, Value>, Status> {
+        let (handles, all) = (self.handles().await?, api.list("persistentvolumes").await?);
+        let own = all.iter().filter(|it| text(it, "/spec/csi/driver") == driver);
+        // A released volume still names its claim.
+        let own = own.filter(|it| text(it, "/status/phase") == "Bound");
+        let with_claim = |it: &Value| {
+            let claim = Some(&it["spec"]["claimRef"]).filter(|claim| claim.is_object())?;
+            Some((handles.volume(text(it, "/spec/csi/volumeHandle"))?, claim.clone()))
+        };
+        Ok(own.filter_map(with_claim).collect())
     }
 
     async fn id_of(&self, handle: &str) -> Result<VolumeId, Status> {

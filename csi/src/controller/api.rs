@@ -7,8 +7,11 @@ use std::time::Duration;
 use std::{env, fs};
 
 use reqwest::{Certificate, Client, Method, StatusCode};
-use serde_json::Value;
+use serde_json::{Value, json};
 use torus_client::Failure;
+use torus_client::clock::{now_ms, utc};
+
+use crate::names;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -16,6 +19,18 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Api {
     client: Client,
     url: String,
+}
+
+/// What `kubectl describe` shows for a claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Event {
+    pub(super) is_warning: bool,
+    pub(super) reason: String,
+    pub(super) message: String,
+}
+
+pub(super) fn text<'a>(object: &'a Value, path: &str) -> &'a str {
+    object.pointer(path).and_then(Value::as_str).unwrap_or("")
 }
 
 impl Api {
@@ -37,6 +52,35 @@ impl Api {
     pub(super) async fn list(&self, path: &str) -> Result<Vec<Value>, Failure> {
         let mut list = self.request(Method::GET, path, None).await?;
         Ok(serde_json::from_value(list["items"].take())?)
+    }
+
+    /// Adds an event to a claim, once for each key.
+    pub(super) async fn add_event(
+        &self,
+        claim: &Value,
+        key: &str,
+        event: &Event,
+    ) -> Result<(), Failure> {
+        let (name, now) = (names::digest(&format!("{} {key}", claim["uid"])), utc(now_ms()));
+        let event = json!({
+            "metadata": {"name": format!("torus.{name}")},
+            "involvedObject": {
+                "apiVersion": "v1",
+                "kind": "PersistentVolumeClaim",
+                "namespace": claim["namespace"],
+                "name": claim["name"],
+                "uid": claim["uid"],
+            },
+            "type": if event.is_warning { "Warning" } else { "Normal" },
+            "reason": event.reason,
+            "message": event.message,
+            "source": {"component": "torus-csi"},
+            "firstTimestamp": now,
+            "lastTimestamp": now,
+            "count": 1,
+        });
+        let path = format!("namespaces/{}/events", text(claim, "/namespace"));
+        self.request(Method::POST, &path, Some(event)).await.map(drop)
     }
 
     /// It is no error if another request has had the same effect before.

@@ -8,21 +8,17 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tonic::Status;
-use torus_client::clock::{now_ms, utc};
+use torus_client::clock::now_ms;
 use torus_client::volumes::changes::change_settings;
 use torus_metadata::{Command, Volume, VolumeSetting};
 
 use super::Controller;
-use super::api::Api;
+use super::api::{Api, Event, text};
 use crate::names;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How long a pod may stay after kubelet has killed it, before its writes are given up.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
-
-fn text<'a>(object: &'a Value, path: &str) -> &'a str {
-    object.pointer(path).and_then(Value::as_str).unwrap_or("")
-}
 
 /// Whether a pod has this claim mounted. The claim of an ephemeral volume is named after its pod.
 fn uses(pod: &Value, claim: &str) -> bool {
@@ -58,9 +54,13 @@ impl Controller {
             tracing::error!(error = it.line(), "cannot reach Kubernetes, so no pod is restarted")
         });
         let Ok(Some(api)) = api else { return };
+        tokio::join!(self.recover_pods(&api, driver), self.report_states(&api, driver));
+    }
+
+    async fn recover_pods(&self, api: &Api, driver: &str) {
         loop {
             sleep(INTERVAL).await;
-            if let Err(status) = self.recover_all(&api, driver).await {
+            if let Err(status) = self.recover_all(api, driver).await {
                 tracing::warn!(error = status.message(), "cannot look after the pods");
             }
         }
@@ -75,22 +75,9 @@ impl Controller {
         if volumes.is_empty() {
             return Ok(());
         }
-        let (handles, mut result) = (self.handles().await?, Ok(()));
-        for it in api
-            .list("persistentvolumes")
-            .await?
-            .iter()
-            .filter(|it| text(it, "/spec/csi/driver") == driver)
-        {
-            let id = handles.volume(text(it, "/spec/csi/volumeHandle"));
-            if let Some(volume) = volumes
-                .iter()
-                .find(|volume| Some(volume.id) == id && it["spec"]["claimRef"].is_object())
-            {
-                let is_full = full.contains(&volume.id);
-                result =
-                    result.and(self.recover(api, volume, &it["spec"]["claimRef"], is_full).await);
-            }
+        let (claims, mut result) = (self.claims(api, driver).await?, Ok(()));
+        for (volume, claim) in volumes.iter().filter_map(|it| Some((it, claims.get(&it.id)?))) {
+            result = result.and(self.recover(api, volume, claim, full.contains(&volume.id)).await);
         }
         result
     }
@@ -172,34 +159,11 @@ async fn report(
     reason: &str,
     what: &str,
 ) -> Result<(), Status> {
-    let (name, now) = (
-        names::digest(&format!("{} {} {reason}", claim["uid"], pod["metadata"]["uid"])),
-        utc(now_ms()),
-    );
-    let event = json!({
-        "metadata": {"name": format!("torus.{name}")},
-        "involvedObject": {
-            "apiVersion": "v1",
-            "kind": "PersistentVolumeClaim",
-            "namespace": claim["namespace"],
-            "name": claim["name"],
-            "uid": claim["uid"],
-        },
-        "type": "Warning",
-        "reason": reason,
-        "message": format!("Pod {} {what}", text(pod, "/metadata/name")),
-        "source": {"component": "torus-csi"},
-        "firstTimestamp": now,
-        "lastTimestamp": now,
-        "count": 1,
-    });
-    api.request(
-        Method::POST,
-        &format!("namespaces/{}/events", text(claim, "/namespace")),
-        Some(event),
-    )
-    .await?;
-    Ok(())
+    let message = format!("Pod {} {what}", text(pod, "/metadata/name"));
+    let key = format!("{} {reason}", pod["metadata"]["uid"]);
+    Ok(api
+        .add_event(claim, &key, &Event { is_warning: true, reason: reason.to_owned(), message })
+        .await?)
 }
 
 #[cfg(test)]
