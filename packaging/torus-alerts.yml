@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "{{ $value }} blocks would not survive the loss of a host."
           description: "'torusctl status' says which hosts are down or full."
+      - alert: TorusClientLost
+        expr: max by (job, volume) (torus_volume_client_lost) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Volume {{ $labels.volume }} has lost its client."
+          description: "'torusctl status' names the program and its host."
       - alert: TorusDamageFound
         expr: increase(torus_scrub_damaged_total[1h]) > 0
         labels: { severity: warning }

@@ -118,6 +118,7 @@ impl Description {
             writer_site: _,
             // A restored volume gets the default of its cluster.
             history: _,
+            lost_client: _,
         } = volume;
         let name = retired.map_or(name, |retired| retired.name);
         Self { name, size, block_spec, key, limits, labels, is_compressed, classes }

@@ -73,7 +73,7 @@ fn ask_for_snapshot(name: &str) -> Result<(), Refusal> {
     let mut state = initialised(512 << 10, 1)?;
     let create = Command::CreateVolume { name: "disk".to_owned(), size: 1, spec: None, key: None };
     let Outcome::Volume(volume) = state.apply(create).0?.outcome else { return Ok(()) };
-    let open = Command::OpenSession { owner: "torusctl".to_owned(), ttl_ms: 1000 };
+    let open = Command::OpenSession { owner: "torusctl".to_owned(), ttl_ms: 1000, origin: None };
     let Outcome::Session(session) = state.apply(open).0?.outcome else { return Ok(()) };
     let volume = volume.id;
     state.apply(Command::LockVolume { volume, session, writer: None, former: None }).0?;

@@ -148,6 +148,7 @@ pub(crate) fn group_status() -> GroupStatus {
         quorum_acked_ms: Some(40),
         snapshot: 100,
         snapshot_age_ms: Some(65_000),
+        snapshot_after: None,
         slow_vote_ms: None,
         is_full: false,
         is_exhausted: false,

@@ -2,6 +2,7 @@
 
 pub mod add;
 pub(crate) mod copies;
+pub mod faults;
 pub mod last_copies;
 pub mod leave;
 pub mod maintenance;
@@ -9,6 +10,7 @@ pub mod moving;
 pub mod network;
 pub mod placement;
 pub mod probe;
+pub(crate) mod reach;
 pub mod rings;
 pub mod shares;
 pub mod space;

@@ -113,6 +113,14 @@ record! {
 }
 
 record! {
+    pub fn lost_client(lost: &torus_metadata::LostClient) -> LostClientRecord {
+        owner: String = lost.owner.clone(),
+        /// `expired`, `evicted`, `revoked` or `failed`.
+        cause: &'static str = lost.cause.name(),
+    }
+}
+
+record! {
     /// `volumes` are those that may be its parent or its clones.
     pub fn volume(volume: &Volume, volumes: &[Volume]) -> VolumeRecord {
         name: String = volume.name.clone(),
@@ -120,6 +128,8 @@ record! {
         size: u64 = volume.size,
         block_spec: String = volume.block_spec.to_string(),
         in_use_by: Option<String> = volume.user().map(str::to_owned),
+        /// The client that has lost the volume, until one opens it again.
+        lost_client: Option<LostClientRecord> = volume.lost_client.as_deref().map(lost_client),
         shared_by: Vec<String> = volume.sharers.values().cloned().collect(),
         mirror: Option<String> = volume.mirror.clone(),
         incomplete: bool = volume.is_incomplete,

@@ -12,7 +12,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use torus_dial::{Access, Duty, Name, Quota, Role, User};
-use torus_metadata::{Command, FeatureLevel, IssuedCredentials, Queries, Refusal, Volume};
+use torus_metadata::{
+    Answer, Command, Error, FeatureLevel, IssuedCredentials, MetadataService, Queries, Query,
+    Refusal, Volume,
+};
 use uuid::Uuid;
 
 pub use self::request::{Grant, NewCredentials, RoleName};
@@ -171,6 +174,28 @@ pub async fn api_token(cluster: &Cluster, valid: Duration) -> Result<String, Fai
             valid_ms: u64::try_from(valid.as_millis()).unwrap_or(u64::MAX),
         })
         .await
+}
+
+/// The ID of the credentials with this ID or user name, and the volumes that their revocation would cut off.
+pub async fn open_volumes(cluster: &Cluster, name: &str) -> Result<(Uuid, Vec<String>), Failure> {
+    let all = valid(cluster).await?;
+    let id = id_of(&all, name)?;
+    let node = all.iter().find(|it| it.id == id && it.user.duty == Some(Duty::Node));
+    let is_guest = |user: &User| {
+        user.duty == Some(Duty::Guest) && node.is_some_and(|node| node.user.name == user.name)
+    };
+    let ended: BTreeSet<_> =
+        all.iter().filter(|it| it.id == id || is_guest(&it.user)).map(|it| it.id).collect();
+    let Answer::Sessions { mut sessions, .. } =
+        cluster.query(|it| it.query(Query::Sessions)).await?
+    else {
+        return Err(Error::Protocol { what: "a list of sessions" }.into());
+    };
+    sessions.retain(|session| session.credentials().is_some_and(|it| ended.contains(&it)));
+    let sessions: BTreeSet<_> = sessions.into_iter().map(|session| session.id).collect();
+    let volumes = cluster.volumes().await?.into_iter();
+    let open = volumes.filter(|volume| volume.sessions().any(|it| sessions.contains(it)));
+    Ok((id, open.map(|volume| volume.name).collect()))
 }
 
 /// Revokes the credentials with this ID or user name. Returns their ID, and their user if it is known.

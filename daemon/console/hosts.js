@@ -46,6 +46,16 @@ const disks = (cluster, name) => ({
     ),
     number('Sync', it => it.sync_micros || null, latency),
     number(
+      'Faults',
+      it => it.faults.damaged_copies + it.faults.failed_reads + it.faults.sick_hours || (it.faults.is_failing ? 0 : null),
+      (_, { faults }) =>
+        withNote(
+          faults.is_failing ? badge('warning', 'failing') : 'some',
+          `${whole(faults.damaged_copies)} damaged, ${count(faults.failed_reads, 'failed read')}, ` +
+            count(faults.sick_hours, 'sick hour'),
+        ),
+    ),
+    number(
       'Last scrub',
       it => it.scrub && (it.scrub[0] ?? 0),
       (ms, it) =>

@@ -14,6 +14,8 @@ pub struct StoreCounters {
     pub syncs: Latency,
     /// The number of requests that failed with a disk error.
     pub errors: u64,
+    /// The reads that the disk has failed.
+    pub failed_reads: u64,
     /// Damaged copies that were found, by a scrub or by a reader.
     pub damaged: u64,
     pub repaired: u64,

@@ -146,11 +146,16 @@ impl Placer {
         places
     }
 
+    /// The places of a sealed block, among the members that are there.
+    pub(crate) fn lasting_places(&self, block: &BlockRef, layout: &Layout) -> Vec<PeerId> {
+        self.places_in(block, &self.ring.shunned(layout), layout)
+    }
+
     /// The peers that should have a sealed block. A member may be marked away for the sake of other
     /// layouts, although this layout has no substitute for it. It is then listed last, so that its
     /// copy counts as missing, and no host or zone fills up with second copies.
     pub fn targets(&self, block: &BlockRef, layout: &Layout) -> Vec<PeerId> {
-        let mut peers = self.places_in(block, &BTreeSet::new(), layout);
+        let mut peers = self.lasting_places(block, layout);
         let mut all = self.awaited.lock();
         let awaited =
             all.entry(layout.clone()).or_insert_with_key(|it| self.ring.irreplaceable(it));

@@ -520,5 +520,6 @@ impl StoreService {
             ranges.iter().map(|(block, range)| (*block, range)),
             only_cached,
         )
+        .inspect_err(|it| self.counters().failed_reads += u64::from(*it == Refusal::Disk))
     }
 }

@@ -17,6 +17,8 @@ pub struct ClusterState {
     pub up: BTreeSet<PeerId>,
     /// The peers in `up` that may have just failed.
     pub doubtful: BTreeSet<PeerId>,
+    /// The peers outside of `up` that have just been started.
+    pub starting: BTreeSet<PeerId>,
     pub full: BTreeSet<PeerId>,
     /// How many more hosts may fail before the metadata loses its majority. `None` if it has none.
     pub spare_votes: Option<usize>,
@@ -26,7 +28,7 @@ pub struct ClusterState {
     pub failing_fills: BTreeSet<VolumeId>,
     pub(crate) machines: Machines,
     /// Whether the ring has only one host. Then copies may share it.
-    is_one_host: bool,
+    pub(crate) is_one_host: bool,
 }
 
 /// What the ring lacks for all copies and pieces of a volume.
@@ -71,6 +73,7 @@ impl ClusterState {
             }),
             full: those(|peer| peer.store.is_some_and(|store| store.is_full)),
             doubtful: BTreeSet::new(),
+            starting: BTreeSet::new(),
             spare_votes: Some(usize::MAX),
             is_stale: false,
             failing_fills: BTreeSet::new(),

@@ -58,6 +58,8 @@ pub enum Cause {
     Uncounted,
     /// No majority has confirmed the metadata.
     Stale,
+    /// The volume needs peers that have just been started, and are opening their stores.
+    Starting,
 }
 
 /// The verdict on each of these volumes.
@@ -65,6 +67,25 @@ pub fn judge<'a>(
     situation: &ClusterState,
     volumes: impl IntoIterator<Item = &'a Volume>,
 ) -> Vec<VolumeHealth> {
+    let volumes = Vec::from_iter(volumes);
+    let mut verdicts = judge_as_it_is(situation, &volumes);
+    if situation.starting.is_empty() {
+        return verdicts;
+    }
+    // An outage that ends as soon as these peers are up needs nobody.
+    let started = ClusterState { up: &situation.up | &situation.starting, ..situation.clone() };
+    let is_outage = |cause: &Cause| cause.state() == VolumeState::Unavailable;
+    for (now, then) in verdicts.iter_mut().zip(judge_as_it_is(&started, &volumes)) {
+        if now.causes.iter().any(is_outage) && !then.causes.iter().any(is_outage) {
+            now.causes.retain(|cause| cause.state().is_critical() && !is_outage(cause));
+            now.causes.push(Cause::Starting);
+            now.since_ms = None;
+        }
+    }
+    verdicts
+}
+
+fn judge_as_it_is(situation: &ClusterState, volumes: &[&Volume]) -> Vec<VolumeHealth> {
     let mut capacities = Capacities::default();
     let of_volume = |volume: &Volume| {
         let mut verdict = VolumeHealth::default();
@@ -95,7 +116,7 @@ pub fn judge<'a>(
         verdict.since_ms = since.filter(|(state, _)| *state == verdict.state()).map(|(_, ms)| ms);
         verdict
     };
-    volumes.into_iter().map(of_volume).collect()
+    volumes.iter().copied().map(of_volume).collect()
 }
 
 impl VolumeHealth {
@@ -189,7 +210,7 @@ impl Cause {
             Self::Gap(_) | Self::Unsound | Self::Shortage(_) | Self::Exposed => {
                 VolumeState::Degraded
             }
-            Self::Preparing | Self::Replaying | Self::Uncounted | Self::Stale => {
+            Self::Preparing | Self::Replaying | Self::Uncounted | Self::Stale | Self::Starting => {
                 VolumeState::Unknown
             }
         }
@@ -198,6 +219,7 @@ impl Cause {
     /// Whether this cause makes requests wait or fail even if they touch no lost data.
     pub fn stops_work(&self) -> bool {
         matches!(self.state(), VolumeState::Full | VolumeState::Unavailable)
+            || *self == Self::Starting
     }
 }
 

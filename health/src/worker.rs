@@ -1,5 +1,6 @@
 //! The workers that keep the evidence in the metadata current. They write to it only when something has changed.
 
+mod reporter;
 mod scheduler;
 
 use std::time::Duration;
@@ -13,6 +14,7 @@ use torus_distributor::StoreService;
 use torus_metadata_core::{Census, Command, Findings, Gap, Known, Margin, Queries, Volume};
 use torus_volume::Services;
 
+use self::reporter::Reporter;
 use self::scheduler::{Found, Round, Scheduler};
 use crate::checker::VolumeChecker;
 use crate::cluster_state::ClusterState;
@@ -33,40 +35,8 @@ pub fn tend_states<'a>(
     store_service: &'a StoreService,
 ) -> LocalBoxFuture<'a, ()> {
     let taker = CensusTaker { checker, peer, scheduler: Scheduler::default(), left: None };
-    let reporter = Reporter { services: &checker.services, peer, store_service };
+    let reporter = Reporter::new(checker, peer, store_service);
     join(workers.drive(taker), workers.drive(reporter)).map(drop).boxed_local()
-}
-
-/// Reports the state of the store. It is a separate worker, so that a full store is reported during a long census.
-struct Reporter<'a> {
-    services: &'a Services,
-    peer: PeerId,
-    store_service: &'a StoreService,
-}
-
-impl Worker for Reporter<'_> {
-    fn name(&self) -> &'static str {
-        "store-report"
-    }
-
-    async fn wait(&mut self) {
-        sleep(INTERVAL).await;
-    }
-
-    async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
-        let known = self
-            .services
-            .view
-            .read()
-            .peers
-            .as_ref()
-            .and_then(|peers| Some(peers.get(&self.peer)?.store.unwrap_or_default()));
-        let report = self.store_service.report();
-        if known.is_some_and(|known| known != report) {
-            self.services.meta.execute(Command::ReportStore(self.peer, report)).await?;
-        }
-        Ok(())
-    }
 }
 
 struct CensusTaker<'a> {

@@ -192,7 +192,12 @@ impl Member {
     /// waits. If the folder is damaged, it joins its cluster again.
     #[cfg(feature = "raft")]
     pub async fn start(options: MemberOptions) -> Result<Self, StartError> {
-        Self::start_with(options, Tuning::default()).await
+        let mut tuning = Tuning::default();
+        // A system test cannot wait for so many entries.
+        if let Ok(Ok(entries)) = std::env::var("TORUS_TEST_SNAPSHOT_AFTER").map(|it| it.parse()) {
+            tuning.snapshot_after = entries;
+        }
+        Self::start_with(options, tuning).await
     }
 
     /// As [`start`](Self::start), with other settings.

@@ -350,7 +350,7 @@ mod tests {
     use crate::service::WatchItem;
 
     async fn open_session(service: &TempService, ttl_ms: u32) -> SessionId {
-        let command = Command::OpenSession { owner: "host".to_owned(), ttl_ms };
+        let command = Command::OpenSession { owner: "host".to_owned(), ttl_ms, origin: None };
         match service.execute(command).await.unwrap().outcome {
             Outcome::Session(session) => session,
             other => panic!("{other:?}"),

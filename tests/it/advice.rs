@@ -5,7 +5,9 @@ mod daemons;
 mod files;
 mod group;
 mod machines;
+mod metadata;
 mod network;
+mod past;
 mod placement;
 mod space;
 mod volumes;
@@ -21,11 +23,7 @@ const BOUND: Duration = Duration::from_secs(90);
 /// The codes that these tests cannot provoke, and what that would need.
 const UNPROVOKED: &[(&str, &str)] = &[
     ("backup-unlocked", "an S3 server with Object Lock; tests/scripts/stores-ransom covers it"),
-    ("disk-busy", "a disk that one volume keeps at its limit, and others do not"),
-    ("metadata-differs", "faulty memory or a bug"),
-    ("metadata-silent", "a leader that reaches a majority and reports so, but answers no read"),
     ("old-version", "the programs of an earlier release; tests/scripts/upgrade covers it"),
-    ("snapshot-overdue", "200,000 changes of the metadata"),
 ];
 
 #[test]

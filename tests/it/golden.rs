@@ -36,6 +36,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("0.3.0", Part::History),
     ("level-11", Part::History),
     ("sacrifices", Part::Sacrifices),
+    ("faults", Part::Faults),
 ];
 
 /// Each archive in `tests/golden/coded`.
@@ -67,6 +68,7 @@ enum Part {
     Homes,
     History,
     Sacrifices,
+    Faults,
 }
 
 type Check = fn(&Archive);
@@ -91,6 +93,7 @@ const CHECKS: &[(Part, Check)] = &[
     (Part::Homes, check_homes),
     (Part::History, check_history),
     (Part::Sacrifices, check_sacrifices),
+    (Part::Faults, check_faults),
 ];
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -277,6 +280,12 @@ fn check_sacrifices(archive: &Archive) {
     archive.says("--json cluster get", "\"reserve_lent_until_ms\": 1");
 }
 
+fn check_faults(archive: &Archive) {
+    archive.says("--json volume info deserted", "\"cause\": \"evicted\"");
+    // The daemon may already have forgotten them, as the archive is older than they are kept.
+    archive.says("events", "damage-found");
+}
+
 fn check_states(archive: &Archive) {
     archive.says("status", "Cluster   golden");
     archive.says("--json notify list", "ntfy");
@@ -288,7 +297,7 @@ fn check_homes(archive: &Archive) {
     archive.says("volume info local", "127.0.0.77; follows its client");
     wait_until("the lock of the killed client has expired", BOUND, || {
         let info = archive.ctl("volume info local");
-        if info.stdout.contains("torusblk") { Err(info) } else { Ok(()) }
+        if info.stdout.contains("nobody") { Ok(()) } else { Err(info) }
     });
     archive.holds("local", &lines("first", WHOLE));
 }

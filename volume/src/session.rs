@@ -10,7 +10,7 @@ use torus_base::until_ok;
 use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata_core::{
     Command, Error as MetadataError, FeatureLevel, MetadataService, Outcome, Queries, Refusal,
-    SessionId, SnapshotId,
+    SessionId, SessionOrigin, SnapshotId,
 };
 
 use crate::{Error, Options, stall};
@@ -63,13 +63,18 @@ pub async fn share(
     };
     let listed = async {
         let report = |error| tracing::debug!(%volume, %error, "not listed as a client");
-        let session = until_ok(options.session_ttl, register, report).await;
-        keep(&meta, &options, session, Held::Share { volume }, Lease::default()).await
+        loop {
+            let session = until_ok(options.session_ttl, &register, report).await;
+            let ended = keep(&meta, &options, session, Held::Share { volume }, Lease::default());
+            if !matches!(ended.await, Error::Refused(Refusal::NoSuchSession)) {
+                break;
+            }
+        }
     };
     tokio::select! {
         biased;
         () = until => {}
-        _ = listed => {}
+        () = listed => {}
     }
     if let Some(session) = opened.into_inner() {
         // If this fails, the session expires.
@@ -83,7 +88,8 @@ pub(crate) async fn open_session(
     options: &Options,
 ) -> Result<SessionId, MetadataError> {
     let ttl_ms = u32::try_from(options.session_ttl.as_millis()).unwrap_or(u32::MAX);
-    let command = Command::OpenSession { owner: options.owner.clone(), ttl_ms };
+    let origin = Some(SessionOrigin { credentials: None, is_job: options.journal.is_none() });
+    let command = Command::OpenSession { owner: options.owner.clone(), ttl_ms, origin };
     match meta.execute(command).await?.outcome {
         Outcome::Session(id) => Ok(id),
         _ => Err(MetadataError::Protocol { what: "the answer to OpenSession is not a session" }),
@@ -160,13 +166,20 @@ async fn relock(
     options: &Options,
     held: Held,
 ) -> Result<SessionId, MetadataError> {
-    let session = open_session(meta, options).await?;
-    meta.execute(match held {
-        Held::Lock { volume, epoch } => Command::RelockVolume { volume, session, epoch },
-        Held::Pin { volume, snapshot } => pin_command(&**meta, volume, snapshot, session).await?,
-        Held::Share { volume } => Command::ShareVolume { volume, session },
-    })
-    .await?;
+    let open = open_session(meta, options);
+    let (session, command) = match held {
+        Held::Lock { volume, epoch } => {
+            let session = open.await?;
+            (session, Command::RelockVolume { volume, session, epoch })
+        }
+        Held::Pin { volume, snapshot } => {
+            let session = open.await?;
+            (session, pin_command(&**meta, volume, snapshot, session).await?)
+        }
+        // `share` opens the next session, as it has to close it.
+        Held::Share { .. } => return Err(Refusal::NoSuchSession.into()),
+    };
+    meta.execute(command).await?;
     tracing::info!(?held, "took the lock again after the session had expired");
     Ok(session)
 }

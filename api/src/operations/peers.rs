@@ -8,7 +8,7 @@ use torus_client::cluster::Cluster;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::leave::{self, Departure, Force};
-use torus_client::peers::{add, stop};
+use torus_client::peers::{add, faults, stop};
 use torus_client::status::group::Group;
 use torus_client::status::overview::Overview;
 use torus_client::status::peers::Row;
@@ -68,6 +68,10 @@ pub(super) fn all() -> Vec<Operation> {
         .like("peer replace")
         .needs(Operator)
         .begins(replace),
+        post("/peers/{peer}/clear-faults", "clear_faults", "Forget the faults of a peer's disk")
+            .like("peer clear-faults")
+            .needs(Operator)
+            .calls(clear_faults),
         post("/peers/{peer}/promote", "promote_peer", "Give a peer a vote")
             .like("peer promote")
             .needs(Operator)
@@ -271,6 +275,10 @@ impl Task for Departure {
         });
         Ok(Removed { warnings: needed.chain(shortage).collect(), still_listed })
     }
+}
+
+async fn clear_faults(call: &Call, path: OfPeers, _: Empty) -> Result<Empty, Failure> {
+    faults::clear(&call.cluster, &path.peer.name()?).await.map(|_| Empty {})
 }
 
 async fn promote(call: &Call, path: OfPeers, body: Promotion) -> Result<Empty, Failure> {

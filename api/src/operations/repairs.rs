@@ -44,6 +44,10 @@ pub(super) fn all() -> Vec<Operation> {
         .like("volume acknowledge-loss")
         .needs(VolumeOperator)
         .calls(acknowledge),
+        post("/volumes/{volume}/forget-client", "forget_client", "End the report of a lost client")
+            .like("volume forget-client")
+            .needs(VolumeOperator)
+            .calls(forget_client),
     ]
 }
 
@@ -147,6 +151,13 @@ impl Task for Repairing {
 async fn cut_log(call: &Call, path: OfVolume, _: Empty) -> Result<VolumeChange, Failure> {
     let (volume, ring) = (path.find(call).await?, call.cluster.ring().await?);
     let has_changed = losses::cut_log(&call.cluster, &volume).await?;
+    Ok(VolumeChange::new(has_changed, volume, &ring, Vec::new()))
+}
+
+async fn forget_client(call: &Call, path: OfVolume, _: Empty) -> Result<VolumeChange, Failure> {
+    let (mut volume, ring) = (path.find(call).await?, call.cluster.ring().await?);
+    let has_changed = torus_client::volumes::changes::forget_client(&call.cluster, &volume).await?;
+    volume.lost_client = None;
     Ok(VolumeChange::new(has_changed, volume, &ring, Vec::new()))
 }
 

@@ -192,8 +192,15 @@ async fn create(
     Ok(CreatedCredentials { credentials, secret: Some(Secret { pem, token }) })
 }
 
-async fn revoke(call: &Call, path: OfUser, _: Empty) -> Result<Empty, Failure> {
-    users::revoke(&call.cluster, &path.user).await.map(|_| Empty {})
+#[derive(Serialize, JsonSchema)]
+struct Revocation {
+    /// The volumes that were open with these credentials, and are cut off.
+    open_volumes: Vec<String>,
+}
+
+async fn revoke(call: &Call, path: OfUser, _: Empty) -> Result<Revocation, Failure> {
+    let (id, open_volumes) = users::open_volumes(&call.cluster, &path.user).await?;
+    users::revoke(&call.cluster, &id.to_string()).await.map(|_| Revocation { open_volumes })
 }
 
 async fn list_tokens(call: &Call, filter: TokenFilter, _: Empty) -> Result<JoinTokens, Failure> {

@@ -287,7 +287,8 @@ fn moving_and_room(
         .map(|it| it.used_blocks)
         .reduce(u64::saturating_add)?
         .saturating_mul(block_size.into());
-    let room = after.members.iter().filter_map(usage);
+    let shunned = after.shunned(pool);
+    let room = after.members.iter().filter(|it| !shunned.contains(&it.peer)).filter_map(usage);
     let room = room.fold(0_u64, |sum, usage| sum.saturating_add(usage.room()));
     Some((moving, room))
 }

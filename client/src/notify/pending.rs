@@ -81,8 +81,8 @@ impl PendingAlerts {
 
     fn wants(&self, problem: &Problem) -> bool {
         let severity = match problem.code {
-            // The cluster is healthy, but somebody would not hear if it were not.
-            ProblemCode::NotifyFailing => Severity::Warning,
+            // The cluster is healthy, but somebody would not hear if it were not, or has lost a disk.
+            ProblemCode::NotifyFailing | ProblemCode::ClientLost => Severity::Warning,
             _ => problem.severity,
         };
         let is_silenced = severity < Severity::Critical

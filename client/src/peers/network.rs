@@ -10,8 +10,10 @@ use torus_metadata::{
     FeatureLevel, HealthReports, LinkState, Peer, Presence, Queries, is_loopback,
 };
 
+use super::reach::ask_voters;
 use crate::Failure;
 use crate::cluster::{Cluster, wait_for};
+use crate::status::group::Group;
 use crate::status::problems::of_paths;
 
 /// Long enough for a new daemon to find the size of the packets that pass.
@@ -28,7 +30,17 @@ pub struct HostPath {
     pub packet_bytes: Option<u32>,
 }
 
+/// Without a majority, only the paths from the voters are known, and they have no figures.
 pub async fn paths(cluster: &Cluster) -> Result<Vec<HostPath>, Failure> {
+    let group = Group::read(cluster).await?;
+    if !group.has_quorum() {
+        let peers = cluster.stale().query(Queries::peers).await?;
+        return Ok(paths_of(&peers, &ask_voters(&peers, &group).await));
+    }
+    probed(cluster).await
+}
+
+async fn probed(cluster: &Cluster) -> Result<Vec<HostPath>, Failure> {
     let (peers, symptoms) = tokio::try_join!(cluster.query(Queries::peers), cluster.symptoms())?;
     Ok(paths_of(&peers, &symptoms))
 }
@@ -79,7 +91,7 @@ async fn check(cluster: &Cluster) -> Result<Vec<String>, Failure> {
         return Ok(Vec::new());
     }
     let all_probed = async || {
-        let mut paths = paths(cluster).await?;
+        let mut paths = probed(cluster).await?;
         paths.retain(|it| hosts.contains(&*it.from) && hosts.contains(&*it.to));
         Ok((paths.len() == hosts.len() * (hosts.len() - 1)).then_some(()))
     };

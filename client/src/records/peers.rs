@@ -37,6 +37,9 @@ pub enum PeerResult<'a> {
     Rehearsed {
         dry_run: bool,
     },
+    Cleared {
+        cleared: Vec<Uuid>,
+    },
     Promoted {
         id: u64,
     },

@@ -17,7 +17,7 @@ use crate::status::events::Event;
 pub enum UserResult {
     Credentials { credentials: Vec<CredentialsRecord> },
     Recovered { id: Uuid, file: String },
-    Revoked { id: Uuid },
+    Revoked { id: Uuid, open_volumes: Vec<String> },
     LoggedIn { password: String },
     Console { url: String },
     AuthorityChanged { peers: Vec<String> },

@@ -2,7 +2,7 @@
 
 use torus_blockstore::{DiskClass, Spread};
 use torus_health::{Cause, Shortage, VolumeHealth};
-use torus_metadata::{FeatureLevel, Gap, Loss, LostLog, Volume};
+use torus_metadata::{Disconnect, FeatureLevel, Gap, Loss, LostLog, Volume};
 
 use crate::size::Bytes;
 use crate::text::count;
@@ -62,6 +62,7 @@ pub(crate) fn describe(cause: &Cause) -> String {
         Cause::Stalled => "a request of the client has waited for 30 s",
         Cause::FillFails => "a restore or an import cannot get the rest of the data",
         Cause::Stale => "no majority has confirmed the metadata",
+        Cause::Starting => "some peers are still opening their stores",
         Cause::NoSpace => "writes wait or are refused for lack of space",
         Cause::Exposed => "the last writes have fewer copies than the peers could store",
         Cause::Preparing => "a restore or an import is still preparing the data",
@@ -69,6 +70,16 @@ pub(crate) fn describe(cause: &Cause) -> String {
         Cause::Uncounted => "the peers have not counted the blocks since the last change",
     };
     text.to_owned()
+}
+
+/// What has happened to a lost client.
+pub fn disconnect(cause: Disconnect) -> &'static str {
+    match cause {
+        Disconnect::Expired => "has fallen silent",
+        Disconnect::Evicted => "was evicted",
+        Disconnect::Revoked => "had its credentials revoked",
+        Disconnect::Failed => "has failed to resume",
+    }
 }
 
 /// What writes need, such as `2 hosts`, and how many of that there are.

@@ -59,6 +59,8 @@ fn severity(kind: &str) -> Severity {
     match kind {
         "data-lost" | "changes-lost" | "volume-full" | "volume-unavailable" => Severity::Critical,
         "peer-lost"
+        | "client-lost"
+        | "disk-failing"
         | "disk-slow"
         | "network-slow"
         | "packets-too-large"

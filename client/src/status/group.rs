@@ -22,6 +22,10 @@ use crate::text::may_fail;
 
 /// Milliseconds for which a healthy leader may have no answer from a majority.
 const SILENCE_MAX_MS: u64 = 3000;
+/// Milliseconds after its first contact with a majority within which a daemon should have opened its store.
+const START_MS: u64 = 60_000;
+/// That of the versions that do not say it.
+const SNAPSHOT_AFTER: u64 = 50_000;
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Group {
@@ -66,6 +70,9 @@ pub struct Member {
     pub snapshot_age_ms: Option<u64>,
     /// Log entries after that snapshot.
     pub unsaved: Option<u64>,
+    /// How many of those make it write the next one.
+    #[serde(skip)]
+    pub snapshot_after: u64,
     /// Its disk has no room for commands.
     pub is_full: bool,
     /// It has no room even for the entries of a leader.
@@ -82,6 +89,9 @@ pub struct Member {
     /// It votes, but does not answer the leader in time.
     #[serde(skip)]
     pub is_late: bool,
+    /// Its process has only just reached a majority.
+    #[serde(skip)]
+    pub is_new: bool,
     /// See [`GroupStatus::slow_vote_ms`].
     #[serde(skip)]
     pub slow_vote_ms: Option<u64>,
@@ -121,6 +131,22 @@ pub async fn probe(status: impl Future<Output = Result<GroupStatus, AdminError>>
     }
 }
 
+/// A leader that this host cannot reach may still lead the others. Asks it through a member that follows it.
+async fn find_leader(members: &[GroupMember], answers: &mut [MemberProbe]) {
+    let followers = members.iter().zip(&*answers).filter_map(|(member, answer)| match answer {
+        MemberProbe::Member(own) if own.majority_age_ms.is_some() => Some((member, own)),
+        _ => None,
+    });
+    let Some((follower, own)) = followers.max_by_key(|(_, own)| own.term) else { return };
+    let leader = members.iter().position(|member| Some(member.node) == own.leader);
+    if let Some(at) = leader.filter(|at| matches!(answers[*at], MemberProbe::Silent))
+        && let MemberProbe::Member(status) =
+            probe(AdminClient::status_through(&follower.address, &members[at].address)).await
+    {
+        answers[at] = MemberProbe::Unreachable { status, resolves: true };
+    }
+}
+
 impl Group {
     /// Asks all members, directly and through the one that answered first.
     pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
@@ -137,9 +163,14 @@ impl Group {
                     (own, ..) => own,
                 }
             };
-            let answers = join_all(status.members.iter().map(ask)).await;
+            let mut answers = join_all(status.members.iter().map(ask)).await;
+            find_leader(&status.members, &mut answers).await;
             let own = answers.iter().filter_map(|answer| match answer {
-                MemberProbe::Member(own) if own.cluster == status.cluster => Some(own.clone()),
+                MemberProbe::Member(own) | MemberProbe::Unreachable { status: own, .. }
+                    if own.cluster == status.cluster =>
+                {
+                    Some(own.clone())
+                }
                 _ => None,
             });
             // Only the leader knows how far the others are, and which members are the newest.
@@ -202,6 +233,13 @@ impl Group {
             && !self.lacks_room()
     }
 
+    /// Whether enough voters are running, but no leader has a majority of them. Unless an election ends that, they do not reach
+    /// each other.
+    pub(crate) fn is_split(&self) -> bool {
+        let (_, running, needed) = self.votes();
+        running >= needed && !self.has_quorum() && !self.lacks_room()
+    }
+
     /// How many voters may fail, or how many hosts if there are several, as a line of text.
     pub fn quorum(&self) -> String {
         let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
@@ -218,6 +256,7 @@ impl Group {
         let health = match hosts[..] {
             _ if running < needed => format!("{running} up: no majority"),
             _ if self.lacks_room() => format!("{running} up: no majority has free space"),
+            _ if self.is_split() => format!("{running} up: no leader has a majority"),
             [working] => may_fail(working.saturating_sub(needed), None),
             _ => may_fail(spare_domains(hosts, needed), Some("host")),
         };
@@ -279,11 +318,13 @@ impl Member {
             snapshot_age_ms: own.and_then(|own| own.snapshot_age_ms),
             slow_vote_ms: own.and_then(|own| own.slow_vote_ms),
             unsaved: own.map(|own| own.applied.saturating_sub(own.snapshot)),
+            snapshot_after: own.and_then(|own| own.snapshot_after).unwrap_or(SNAPSHOT_AFTER),
             is_full: own.is_some_and(|own| own.is_full),
             is_exhausted: own.is_some_and(|own| own.is_exhausted),
             feature_level: own.map(|own| own.known_level.0),
             version: own.map(|own| own.version.clone()).filter(|version| !version.is_empty()),
             clock_ms: own.map(|own| own.clock_ms).filter(|clock_ms| *clock_ms > 0),
+            is_new: own.and_then(|own| own.first_contact_age_ms).is_some_and(|ms| ms < START_MS),
             is_late: status.late.contains(&member.node),
             differs: status.undecided.contains(&member.node),
             certificates: own.map(|own| own.certificates.clone()).unwrap_or_default(),

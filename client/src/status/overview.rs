@@ -14,6 +14,7 @@ use crate::cluster::{Cluster, STATUS_TIMEOUT};
 use crate::metadata::Metadata;
 use crate::notify::{self, Receiver};
 use crate::peers::probe::{Statuses, statuses};
+use crate::peers::reach::ask_voters;
 use crate::peers::space::usable;
 use crate::{Code, Failure};
 
@@ -56,16 +57,21 @@ impl Overview {
         cluster.reach().await?;
         let disk = cluster.with_deadline(ELECTION);
         // Both wait for daemons that do not answer, so they do it at the same time.
-        let (group, mut read) = match select(pin!(Group::read(cluster)), pin!(read(&disk))).await {
-            Either::Right((read, group)) => (group.await?, read.ok()),
-            Either::Left((group, read)) => {
-                let group = group?;
-                let (_, running, needed) = group.votes();
-                // Without a majority nobody would answer.
-                let read = if running < needed { None } else { read.await.ok() };
-                (group, read)
-            }
-        };
+        let (mut group, mut read) =
+            match select(pin!(Group::read(cluster)), pin!(read(&disk))).await {
+                Either::Right((read, group)) => (group.await?, read.ok()),
+                Either::Left((group, read)) => {
+                    let group = group?;
+                    let (_, running, needed) = group.votes();
+                    // Without a majority nobody would answer.
+                    let read = if running < needed { None } else { read.await.ok() };
+                    (group, read)
+                }
+            };
+        // The majority has come or gone meanwhile.
+        if !cluster.is_stale && read.is_some() != group.has_quorum() {
+            group = Group::read(cluster).await?;
+        }
         // The daemon that was asked may have been removed from the group, and lead nowhere.
         let leader = group.leader.as_ref().filter(|_| read.is_none() && group.has_quorum());
         if let Some(leader) = leader.and_then(|leader| leader.parse().ok()) {
@@ -74,6 +80,9 @@ impl Overview {
         let is_silent = read.is_none();
         if is_silent && !cluster.is_stale {
             read = self::read(&cluster.stale()).await.ok();
+        }
+        if let Some((metadata, .., symptoms)) = read.as_mut().filter(|_| group.is_split()) {
+            *symptoms = ask_voters(&metadata.peers, &group).await;
         }
         let is_old = cluster.is_stale || is_silent;
         let store = read.map(|(metadata, statuses, backups, receivers, credentials, symptoms)| {

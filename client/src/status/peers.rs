@@ -5,7 +5,7 @@ use serde::Serialize;
 use torus_blockstore::{Geometry, PeerId};
 use torus_distributor::{PeerError, REBALANCE_WORKER, Refusal, Status, reserve_blocks};
 use torus_health::miscounting;
-use torus_metadata::{HealthReports, Peer, Presence, Site, Volume, Window};
+use torus_metadata::{FaultLog, HealthReports, Peer, Presence, Site, Volume, Window};
 
 use super::classes::{Class, classes};
 use super::group::{Group, Member};
@@ -43,10 +43,9 @@ pub struct Peers {
     pub classes: Vec<Class>,
     #[serde(skip)]
     pub layouts: Vec<LayoutSpace>,
+    /// Whether the leader has one. Whom this host reaches does not matter.
     #[serde(skip)]
     pub(super) has_majority: bool,
-    #[serde(skip)]
-    pub(super) has_leader: bool,
 }
 
 /// One peer.
@@ -76,8 +75,45 @@ pub struct Row {
     /// The part of its size that is kept for checkpoints and garbage collection.
     pub reserve: Option<u64>,
     pub used: Option<u64>,
+    pub faults: DiskFaults,
     #[serde(flatten)]
     pub work: Option<Work>,
+    /// Whether its daemon has only just begun to take part.
+    #[serde(skip)]
+    pub(super) is_new: bool,
+}
+
+/// What has gone wrong with a disk in the last 28 days.
+#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
+pub struct DiskFaults {
+    pub damaged_copies: u64,
+    pub failed_reads: u64,
+    /// The hours in which it was slow or out of order at some time.
+    pub sick_hours: u64,
+    /// Whether it should be replaced.
+    pub is_failing: bool,
+}
+
+impl DiskFaults {
+    fn of(log: &FaultLog) -> Self {
+        Self {
+            damaged_copies: log.damaged_copies(),
+            failed_reads: log.failed_reads(),
+            sick_hours: log.sick_hours(),
+            is_failing: log.is_failing(),
+        }
+    }
+
+    /// `2 damaged copies, 1 failed read`; `None` without any.
+    pub fn line(&self) -> Option<String> {
+        let all = [
+            (self.damaged_copies, "damaged copy"),
+            (self.failed_reads, "failed read"),
+            (self.sick_hours, "sick hour"),
+        ];
+        let found = all.into_iter().filter(|(number, _)| *number > 0);
+        found.map(|(number, noun)| count(number, noun)).reduce(|all, next| format!("{all}, {next}"))
+    }
 }
 
 /// What a peer reports about its blocks.
@@ -132,7 +168,9 @@ impl Row {
             size: capacity_blocks.map(bytes),
             reserve: capacity_blocks.map(|capacity| bytes(reserve(capacity))),
             used: up.map(|status| bytes(status.used_blocks)),
+            faults: peer.and_then(|it| it.faults.as_ref()).map(DiskFaults::of).unwrap_or_default(),
             work: up.map(Work::from),
+            is_new: member.is_some_and(|member| member.is_new),
             daemon,
         }
     }
@@ -290,7 +328,11 @@ impl Peers {
         let matters = |row: &&Row| row.stores_blocks() && (row.member || row.work.is_some());
         let storing = || peers.iter().filter(|row| row.member && row.work.is_some());
         let (_, running, majority) = group.votes();
-        let mut safety = safety(metadata, &peers, statuses, symptoms);
+        let mut safety = match group.is_split() {
+            // Each side counts all blocks, and only its own copies.
+            true => Safety::unknown(),
+            false => safety(metadata, &peers, statuses, symptoms),
+        };
         let mut paused = group.members.iter().flat_map(|member| &member.workers.paused);
         safety.is_paused = paused.any(|name| name == REBALANCE_WORKER);
         Self {
@@ -301,8 +343,7 @@ impl Peers {
             blocks_to_move: peers.iter().filter_map(Row::blocks_to_move).sum(),
             left_open: left_open(metadata),
             safety,
-            has_majority: running >= majority && !group.lacks_room(),
-            has_leader: group.leader.is_some(),
+            has_majority: group.has_quorum() && running >= majority,
             free: Free::of(metadata, statuses),
             layouts: layouts(metadata, statuses),
             classes: classes(metadata, statuses),

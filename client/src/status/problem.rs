@@ -74,6 +74,8 @@ pub enum ProblemCode {
     ClassFull,
     /// The metadata was restored, and a volume or its snapshots name blocks that no peer has shown.
     BlocksNotFound,
+    /// The disk of a peer has damaged data again and again.
+    DiskFailing,
     /// The disk of a peer is much slower than those of others.
     DiskSlow,
     /// A host loses packets, or answers clients much later than others although its disk is quick.
@@ -116,6 +118,10 @@ pub enum ProblemCode {
     VotersChanging,
     /// A peer has an older version than others.
     OldVersion,
+    /// A client has lost a volume that it was serving, and none has opened it since.
+    ClientLost,
+    /// A setting turns a protection off.
+    ProtectionOff,
     /// A peer works for the others, but cannot be reached from here.
     PeerUnreachable,
     /// A voter runs, but does not answer the leader in time.

@@ -4,6 +4,7 @@
 mod absent;
 mod backups;
 mod classes;
+mod clients;
 mod codes;
 mod expiry;
 mod files;
@@ -39,7 +40,8 @@ pub fn problems(overview: &Overview) -> Vec<Problem> {
     // Without a leader it cannot answer.
     if overview.is_silent && Severity::of(&problems) != Severity::Critical {
         problems.insert(0, ProblemCode::MetadataSilent.problem(
-            "the metadata does not answer in time, though it has a leader: try again in a few seconds",
+            "the metadata does not answer in time, though it has a leader: try again in a few seconds; if this \
+             persists, check the network to the leader, and the load on its host",
         ));
     }
     problems
@@ -60,7 +62,17 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
             problems.extend(codes::of_codes(store));
             problems.extend(forecast::of_forecast(&store.peers.free));
             problems.extend(maintenance::of_maintenance(&store.metadata));
+            problems.extend(maintenance::of_settings(&store.metadata));
+            problems.extend(clients::of_clients(&store.metadata.volumes));
             problems.extend(store.receivers.iter().filter_map(of_receiver));
+            // A cut explains who does not answer whom, so both of its ends give the same account.
+            let cut = store.cuts().concat();
+            let is_silence = |it: &Problem| {
+                matches!(it.code, ProblemCode::PeerUnreachable | ProblemCode::VoterLate)
+                    || it.is_tentative
+            };
+            problems
+                .retain(|it| !(is_silence(it) && it.hosts.iter().any(|host| cut.contains(host))));
         }
         None => problems.extend(absent::of_members(group)),
     }

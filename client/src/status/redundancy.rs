@@ -46,6 +46,11 @@ impl Safety {
         })
     }
 
+    /// No count can be trusted.
+    pub(super) fn unknown() -> Self {
+        Self { is_partial: true, is_doubtful: true, ..Self::default() }
+    }
+
     /// Whether no peer finds a copy missing.
     pub fn is_complete(&self) -> bool {
         self.redundancy.incomplete == 0 && !self.is_doubtful

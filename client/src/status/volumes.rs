@@ -60,9 +60,10 @@ impl Store {
             self.peers.peers.iter().filter(holds).filter_map(|it| it.daemon.peer()).collect()
         };
         let mut situation = self.metadata.situation();
-        situation.is_stale &= !(self.peers.has_majority && self.peers.has_leader);
+        situation.is_stale &= !self.peers.has_majority;
         situation.up = rows(|row| row.state.is_running());
         situation.doubtful = rows(|row| row.state == State::Silent);
+        situation.starting = rows(|row| row.state == State::Starting && row.is_new);
         situation.full =
             &(&situation.full & &rows(|row| row.used.is_none())) | &rows(|row| row.is_full());
         situation.spare_votes =

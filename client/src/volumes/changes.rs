@@ -141,3 +141,11 @@ pub async fn evict(cluster: &Cluster, volume: &Volume) -> Result<Evicted, Failur
     let recovered = recover_left(cluster, slice::from_ref(volume)).await;
     Ok(recovered.map_or_else(Evicted::NotFenced, |()| Evicted::Fenced))
 }
+
+/// Ends the report that the volume has lost its client. Returns whether there was one.
+pub async fn forget_client(cluster: &Cluster, volume: &Volume) -> Result<bool, Failure> {
+    if volume.lost_client.is_some() {
+        cluster.execute(Command::ForgetClient(volume.id)).await?;
+    }
+    Ok(volume.lost_client.is_some())
+}

@@ -132,6 +132,23 @@ impl Findings<'_> {
         }
     }
 
+    /// A problem with this code is an event, and so is its end.
+    pub(super) fn of_problems(&mut self, problems: &[Problem], code: ProblemCode, over: &str) {
+        let kind = code.to_string();
+        let subject = |problem: &Problem| format!("{kind} {}", problem.subject);
+        let open: BTreeMap<_, _> =
+            problems.iter().filter(|it| it.code == code).map(|it| (subject(it), it)).collect();
+        for last in
+            self.known.values().filter(|it| it.kind == kind && !open.contains_key(&it.subject))
+        {
+            let what = last.message.split(": ").next().unwrap_or_default();
+            self.add(last.subject.clone(), over, format!("no longer reported: {what}"));
+        }
+        for (subject, problem) in open {
+            self.add(subject, &kind, problem.message.clone());
+        }
+    }
+
     pub(super) fn of_data(&mut self, store: &Store) {
         let (peers, safety) = (&store.peers, store.peers.safety);
         // Until a peer is away, the others may not have counted without it.

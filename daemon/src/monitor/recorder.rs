@@ -8,10 +8,13 @@ use tokio::time::{Instant, sleep};
 use torus_backup::Tables;
 use torus_base::{Run, Worker, WorkerError, poll_while};
 use torus_client::clock::{now_ms, utc};
+use torus_client::metadata::Daemon;
+use torus_client::status::problems::ProblemCode;
 use torus_client::status::trends::Room;
 use torus_client::text::count;
 use torus_metadata::{
-    Client, Command, Error, FeatureLevel, Incident, MetadataService, Observer, PeerMap, Queries,
+    Client, Command, Error, Faults, FeatureLevel, Incident, MetadataService, Observer, PeerMap,
+    Queries,
 };
 
 use super::Monitor;
@@ -118,6 +121,7 @@ impl Worker for Recorder<'_> {
                 // Not the monitor's sample, which would keep a copy of all volumes in memory.
                 let sample = Sample::take(&monitor.address, None).await;
                 self.record_findings(&sample).await?;
+                self.record_sickness(&sample).await?;
                 // What keeps it from being recorded, such as a full disk, is a problem of its own.
                 self.record_history(&sample).await.map_err(|it| WorkerError::Postponed(it.line()))
             }
@@ -170,6 +174,8 @@ impl Recorder<'_> {
             findings.of_group(&overview.group);
             findings.of_peers(store);
             findings.of_hardware(store, &sample.problems, &mut self.well_since_ms);
+            findings.of_problems(&sample.problems, ProblemCode::DiskFailing, "disk-cleared");
+            findings.of_problems(&sample.problems, ProblemCode::ClientLost, "client-cleared");
             findings.of_data(store);
             findings.of_schedules(store);
             findings.of_certificates(&overview.group);
@@ -177,6 +183,25 @@ impl Recorder<'_> {
         }
         for incident in findings.new {
             self.record(incident).await?;
+        }
+        Ok(())
+    }
+
+    /// A disk cannot judge itself: it is slow only in comparison with others.
+    async fn record_sickness(&self, sample: &Sample) -> Result<(), Error> {
+        let store = sample.overview.as_ref().filter(|it| !it.is_old).and(sample.store());
+        let Some(store) = store.filter(|it| it.metadata.level >= FeatureLevel::FAULTS) else {
+            return Ok(());
+        };
+        let (now_ms, sick) = (sample.at_ms, Faults::sick_at(sample.at_ms));
+        let codes = [ProblemCode::DiskSlow, ProblemCode::StoreFailed];
+        let problems = sample.problems.iter().filter(|it| codes.contains(&it.code));
+        let subjects: Vec<_> = problems.map(|it| &it.subject).collect();
+        for peer in &store.metadata.peers {
+            let log = peer.faults.clone().unwrap_or_default();
+            if subjects.contains(&&Daemon::from(peer).handle()) && log.with(sick, now_ms) != log {
+                self.metadata.execute(Command::RecordFaults(peer.id, sick, now_ms)).await?;
+            }
         }
         Ok(())
     }

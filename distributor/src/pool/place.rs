@@ -74,6 +74,7 @@ impl Shared {
             domains.spread(rest, needed) == spread
                 || (may_lose_copies && domains.are_redundant(rest, needed))
         });
+        drop_while_enough(&mut accepted, ring.ring().shunned(&layout), |rest| !rest.is_empty());
         if accepted.is_empty() {
             return Err(PoolError::TooFewPeers { found: 0, needed });
         }

@@ -215,7 +215,7 @@ impl Shared {
         };
         let rank = self.ranking();
         let good = |layout: Layout| {
-            let mut places = placer.places_in(block, &BTreeSet::new(), &layout);
+            let mut places = placer.lasting_places(block, &layout);
             places.retain(|&peer| rank(peer) == 0);
             places.sort_by_key(|&peer| self.distance(peer));
             self.prefer_quickest(&mut places);

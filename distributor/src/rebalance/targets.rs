@@ -1,6 +1,6 @@
 //! Where a block belongs, according to its volume and the ring of a pass. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use torus_blockstore::{BlockKind, BlockRef, BlockState, ErasureCode, Layout, PeerId, Seal};
 use torus_metadata_core::Volume;
@@ -143,7 +143,7 @@ impl Finder {
     ) -> Targets {
         let ring = placer.ring();
         let this_peer = self.this_peer;
-        let places = |layout: &Layout| placer.places_in(block, &BTreeSet::new(), layout);
+        let places = |layout: &Layout| placer.lasting_places(block, layout);
         let mut is_short = |layout: &Layout| {
             *self
                 .is_short
@@ -162,7 +162,11 @@ impl Finder {
             layout.class = None;
             layout.home = None;
         }
-        let peers = placer.targets(block, &layout);
+        let mut peers = placer.targets(block, &layout);
+        // A failing disk must not fill the others. No peer counts on its copy, so it may decide that alone.
+        if ring.shunned(&layout).contains(&this_peer) && !peers.iter().copied().all(&has_room) {
+            peers = vec![this_peer];
+        }
         let is_cold_place =
             || volume.kept_layout(block, ring).is_some_and(|it| places(&it).contains(&this_peer));
         let is_short = is_short(&layout) || peers.last().is_some_and(|it| placer.is_away(*it));
@@ -247,6 +251,25 @@ mod tests {
             (found.peers.len(), placer.domains().hosts(&found.peers), found.is_kept),
             (3, 3, true)
         );
+    }
+
+    #[test]
+    fn a_single_copy_leaves_a_failing_disk_if_another_has_room() {
+        let targets = |failing: &[u128], replication, has_room| {
+            let member = |number| RingMember {
+                is_failing: failing.contains(&number).then_some(true),
+                ..RingMember::new(peer(number), 1, String::new())
+            };
+            let (version, kind, members) =
+                (RingVersion(1), RingKind::Mod, [1, 2].map(member).into());
+            let placer = Placer::new(&Ring { version, kind, replication, members, split: None });
+            let disk = Volume::new(volume(1), "disk".to_owned(), 1 << 20, BlockSpec::default());
+            let find = |it| Finder::new(peer(1)).find(&placer, &disk, &block(it), |_| has_room);
+            let all = (1..20).flat_map(|it| find(it).peers).map(|it| it.0.as_u128());
+            Vec::from_iter(std::collections::BTreeSet::from_iter(all))
+        };
+        assert_eq!([targets(&[1], 1, true), targets(&[1], 1, false)], [[2], [1]]);
+        assert_eq!([targets(&[1], 2, true), targets(&[1, 2], 1, true)], [[1, 2], [1, 2]]);
     }
 
     #[test]

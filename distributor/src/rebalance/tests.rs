@@ -284,7 +284,7 @@ async fn all_blocks_of_a_deleted_volume_are_dropped() {
 
 /// Locks the volume and opens a window in its first generation. Returns the session and the epoch.
 async fn open_window(cluster: &Cluster, ring: u64, excluded: &[PeerId]) -> (SessionId, Epoch) {
-    let opened = Command::OpenSession { owner: "test".to_owned(), ttl_ms: 60_000 };
+    let opened = Command::OpenSession { owner: "test".to_owned(), ttl_ms: 60_000, origin: None };
     let applied = cluster.metadata.execute(opened).await.unwrap();
     let Outcome::Session(session) = applied.outcome else { panic!("{applied:?}") };
     let locked = Command::LockVolume { volume: volume(1), session, writer: None, former: None };

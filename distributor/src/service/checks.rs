@@ -39,7 +39,11 @@ impl StoreService {
         let unless_full =
             |error: Error| if error.is_out_of_space() { Refusal::Full } else { self.refuse(error) };
         match attempt {
-            Attempt::Read => self.store.check_reads().map_err(to_refusal),
+            Attempt::Read => self
+                .store
+                .check_reads()
+                .map_err(to_refusal)
+                .inspect_err(|_| self.counters().failed_reads += 1),
             Attempt::Sync => self.store.check_syncs().map_err(|error| self.refuse(error)),
             Attempt::StartIntentLog => self.store.start_intent_log().map_err(unless_full),
             Attempt::RecordSyncedLengths => self.store.record_synced_lengths().map_err(unless_full),

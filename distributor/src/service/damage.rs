@@ -62,6 +62,7 @@ impl StoreService {
     /// Schedules the repair of a block with a sector that the disk has lost. Its readers use other copies.
     pub(super) fn suspect_unreadable(&self, block: BlockRef, refusal: &Refusal) {
         if *refusal == Refusal::Disk {
+            self.counters().failed_reads += 1;
             self.suspect(block);
         }
     }

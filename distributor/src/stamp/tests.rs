@@ -42,7 +42,7 @@ impl World {
 
     /// Opens the volume, and waits as long as the peer may need for its next stamp.
     async fn open_volume(&self, service: &StoreService) {
-        let open = Command::OpenSession { owner: "client".to_owned(), ttl_ms: 1000 };
+        let open = Command::OpenSession { owner: "client".to_owned(), ttl_ms: 1000, origin: None };
         let Outcome::Session(session) = self.0.execute(open).await.unwrap().outcome else {
             panic!()
         };

@@ -61,6 +61,7 @@ pub use model::{
 };
 pub use model::{Clock, History, Past, Point, Privilege, Replay, Shortening, Span, SpanLog};
 pub use model::{ClusterSetting, DryRun, Effect, Force, Objection, ObjectionKind, Sacrifices};
+pub use model::{CredentialsId, Disconnect, FaultLog, Faults, LostClient, SessionOrigin};
 pub use service::error::Error;
 pub use service::follow::follow;
 pub use service::queries::Queries;

@@ -193,7 +193,7 @@ mod tests {
     use crate::model::{Refusal, Session};
 
     fn open_session() -> Command {
-        Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000 }
+        Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000, origin: None }
     }
 
     fn initialised() -> Machine {

@@ -9,6 +9,7 @@ mod command;
 mod compaction;
 mod domains;
 mod event;
+mod faults;
 mod feed;
 mod findings;
 mod form;
@@ -31,6 +32,7 @@ mod records;
 pub mod refusal;
 mod request;
 mod sacrifices;
+mod session;
 mod settings;
 mod snapshot;
 mod timeline;
@@ -59,6 +61,7 @@ pub use self::domains::{
     Domains, drop_while_enough, failing_machines, machines, majority, spare_domains,
 };
 pub use self::event::{Event, EventKind};
+pub use self::faults::{FaultLog, Faults};
 pub use self::feed::Feed;
 pub use self::findings::{Census, Findings, Gap, Margin, StoreReport, VolumeState};
 pub use self::form::BlockForm;
@@ -82,6 +85,7 @@ pub use self::records::{Record, RecordEdit, Table, Transaction, VolumeEdit};
 pub use self::refusal::{Reason, ReasonKind, Refusal};
 pub use self::request::{Step, Task, WriterAnswer, WriterRequest};
 pub use self::sacrifices::{Fork, FormerState, LaterChanges, LogExtent, Sacrifices};
+pub use self::session::{CredentialsId, Disconnect, LostClient, Session, SessionOrigin};
 pub use self::settings::{Provision, VolumeDefaults, VolumeSetting};
 pub use self::snapshot::{Parent, Snapshot};
 pub use self::timeline::{Span, SpanLog};
@@ -276,6 +280,9 @@ pub struct Peer {
     /// The state of its store. `None` until the first [report](crate::Command::ReportStore).
     #[n(8)]
     pub store: Option<StoreReport>,
+    /// `None` while its disk has had none lately.
+    #[n(9)]
+    pub faults: Option<FaultLog>,
 }
 
 /// Whether a peer serves its blocks, according to its own session.
@@ -350,6 +357,7 @@ impl Peer {
             site: None,
             went_back: None,
             store: None,
+            faults: None,
         }
     }
 
@@ -362,6 +370,10 @@ impl Peer {
     pub fn failure_domain(&self) -> String {
         let host = self.host();
         if self.zone.is_empty() { host.to_owned() } else { format!("{}/{host}", self.zone) }
+    }
+
+    pub fn has_failing_disk(&self) -> bool {
+        self.faults.as_ref().is_some_and(FaultLog::is_failing)
     }
 
     /// Whether it has a store.
@@ -446,6 +458,10 @@ pub struct RingMember {
     /// The size before the correction of the weight. `None` if the weight was never corrected.
     #[n(5)]
     pub size: Option<u64>,
+    /// Whether the disk was [failing](FaultLog::is_failing) when this version of the ring was made. The state machine sets it.
+    /// `None` stands for false, so that older members encode the same state.
+    #[n(6)]
+    pub is_failing: Option<bool>,
 }
 
 impl RingMember {
@@ -464,7 +480,7 @@ impl RingMember {
 
     /// A member that is not away.
     pub fn new(peer: PeerId, weight: u64, zone: String) -> Self {
-        Self { peer, weight, zone, is_away: false, class: None, size: None }
+        Self { peer, weight, zone, is_away: false, class: None, size: None, is_failing: None }
     }
 }
 
@@ -491,20 +507,6 @@ impl Ring {
     pub fn present(&self) -> Vec<PeerId> {
         self.members.iter().filter(|member| !member.is_away).map(|member| member.peer).collect()
     }
-}
-
-/// A client's registration with the metadata service.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Session {
-    #[n(0)]
-    pub id: SessionId,
-    /// Host and process; only informative.
-    #[n(1)]
-    pub owner: String,
-    /// The service ends the session after this time without a keep-alive, or later, but never
-    /// earlier.
-    #[n(2)]
-    pub ttl_ms: u32,
 }
 
 /// The Raft group according to the log: the same on every member, even where Raft itself is ahead.

@@ -59,10 +59,10 @@ use self::description::{Action, Description};
 pub(crate) use self::description::{AuditContext, Sender};
 pub(crate) use self::floor::Floor;
 use crate::model::{
-    Answer, Applied, AuditEntry, Command, Event, FeatureLevel, Fork, GlobalMetadata, Group,
-    Healing, Incident, IssuedCredentials, Maintenance, NodeId, Outcome, Peer, Query, Refusal,
-    Response, Revision, Ring, RingVersion, Sacrifices, Session, SessionId, Table, Token, TokenId,
-    Volume, VolumeDefaults, WriterSite,
+    Answer, Applied, AuditEntry, Command, Event, FaultLog, FeatureLevel, Fork, GlobalMetadata,
+    Group, Healing, Incident, IssuedCredentials, Maintenance, NodeId, Outcome, Peer, Query,
+    Refusal, Response, Revision, Ring, RingVersion, Sacrifices, Session, SessionId, Table, Token,
+    TokenId, Volume, VolumeDefaults, WriterSite,
 };
 
 /// The volumes in one page of a list.
@@ -407,7 +407,9 @@ impl State {
             Command::SetTenancy { volume, tenancy } => self.set_tenancy(volume, tenancy),
             Command::MarkComplete(volume) => self.mark_complete(volume),
             Command::WithdrawRequest { request } => self.withdraw_request(request),
-            Command::OpenSession { owner, ttl_ms } => self.open_session(owner, ttl_ms),
+            Command::OpenSession { owner, ttl_ms, origin } => {
+                self.open_session(owner, ttl_ms, origin)
+            }
             Command::CloseSession(session) => self.close_session(session),
             Command::ExpireSessions(sessions) => self.expire_sessions(&sessions),
             Command::LockVolume { volume, session, writer, former }
@@ -440,6 +442,11 @@ impl State {
             Command::RecordFindings(all) => self.record_findings(all),
             Command::AcknowledgeLoss(volume) => self.acknowledge_loss(volume),
             Command::ReportStore(peer, report) => self.report_store(peer, report),
+            Command::RecordFaults(peer, faults, now_ms) => {
+                self.change_faults(peer, |log| log.with(faults, now_ms))
+            }
+            Command::ClearFaults(peer) => self.change_faults(peer, |_| FaultLog::default()),
+            Command::ForgetClient(volume) => self.forget_client(volume),
             Command::CutLog(volume) => self.cut_log(volume),
             Command::ReportCutLog(volume, epoch) => self.report_cut_log(volume, epoch),
             Command::ReportStall(volume, epoch, is_stalled) => {

@@ -102,7 +102,7 @@ async fn unused_address() -> String {
 }
 
 fn open_session() -> Command {
-    Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000 }
+    Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000, origin: None }
 }
 
 #[tokio::test]

@@ -44,6 +44,7 @@ fn administrative_messages_round_trip() {
         committed: 10,
         quorum_acked_ms: Some(11),
         snapshot_age_ms: Some(12),
+        snapshot_after: None,
         slow_vote_ms: Some(17),
         voters_max: 13,
         is_full: true,

@@ -26,6 +26,7 @@ impl Core {
             last_log: status.last_log.unwrap_or(0),
             applied: status.applied.unwrap_or(0),
             snapshot: status.snapshot.unwrap_or(0),
+            snapshot_after: Some(self.tuning.snapshot_after),
             snapshot_age_ms: status.snapshot_age_ms,
             slow_vote_ms: status.slow_vote_ms,
             committed: status.committed.unwrap_or(0),

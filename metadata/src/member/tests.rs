@@ -182,7 +182,7 @@ async fn three() -> [Daemon; 3] {
 }
 
 async fn open_session(client: &Client, ttl_ms: u32) -> SessionId {
-    let command = Command::OpenSession { owner: "host".to_owned(), ttl_ms };
+    let command = Command::OpenSession { owner: "host".to_owned(), ttl_ms, origin: None };
     match client.execute(command).await.unwrap().outcome {
         Outcome::Session(session) => session,
         other => panic!("{other:?}"),

@@ -181,6 +181,9 @@ pub struct GroupStatus {
     #[n(34)]
     #[cbor(default)]
     pub is_removed: bool,
+    /// The number of log entries after which it writes a snapshot. Older versions do not say it.
+    #[n(35)]
+    pub snapshot_after: Option<u64>,
 }
 
 impl GroupStatus {

@@ -83,8 +83,12 @@ mod tests {
 
     /// Each with its ID and timeout.
     fn sessions(all: &[(u64, u32)]) -> BTreeMap<SessionId, Session> {
-        let session =
-            |&(id, ttl_ms)| Session { id: SessionId(id), owner: "host".to_owned(), ttl_ms };
+        let session = |&(id, ttl_ms)| Session {
+            id: SessionId(id),
+            owner: "host".to_owned(),
+            ttl_ms,
+            origin: None,
+        };
         all.iter().map(session).map(|session| (session.id, session)).collect()
     }
 

@@ -45,6 +45,7 @@ impl Admin {
             quorum_acked_ms: Some(0),
             snapshot: index,
             snapshot_age_ms: None,
+            snapshot_after: None,
             slow_vote_ms: None,
             is_full: false,
             is_exhausted: false,

@@ -68,6 +68,32 @@ fn a_slow_disk_is_replaced() {
 }
 
 #[test]
+fn a_disk_that_one_volume_keeps_busy_is_relieved_by_a_limit() {
+    let cluster = &mut Cluster::bare("512MiB");
+    (1..=3).for_each(|host| _ = cluster.add_daemon_on(host, &["--class", "ssd"]));
+    cluster.form(&ClusterOptions { replication: 3, ..ClusterOptions::default() });
+    cluster.torusctl("cluster set slow-peers wait").success();
+    cluster.create_volume("db", "16MiB");
+    let (server, blocks) = (cluster.serve("db"), cluster.data_dir(2).join(BLOCKS));
+    let mut disk = server.connect().unwrap();
+    // A hard disk needs longer for 8 MiB.
+    let fault = inject(cluster, 2, Some(&blocks), "fdatasync:delay_enter=120000");
+    let (limit, limited) = std::sync::mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while limited.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
+                disk.write_through(0, &vec![7; 8 << 20]).unwrap();
+            }
+        });
+        follow(cluster, "disk-busy", "find the busy volume", |cluster, _| {
+            assert_prints(cluster, "iostat", "db");
+            cluster.torusctl("volume set db --bandwidth 8MiB").success();
+            drop((limit, fault));
+        });
+    });
+}
+
+#[test]
 fn a_store_that_opens_slowly_needs_no_help() {
     let cluster = &mut Cluster::bare("64MiB");
     cluster.add_daemon();

@@ -139,3 +139,44 @@ fn writes_skip_a_slow_disk_unless_they_are_to_wait() {
     drop(fault);
     lab.ctl("wait --healthy").success();
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_dead_switch_leaves_no_volume_healthy_and_is_named() {
+    let cluster = &mut Lab::start(3);
+    let (mut server, mut disk) = cluster.serve(cluster.client);
+    fill(&mut disk, 4);
+    drop(disk);
+    server.stop(BOUND);
+    for (one, other) in [(1, 2), (1, 3), (2, 3)] {
+        cluster.wire.spoil_path(one, other, Fault::Cut);
+    }
+    follow(cluster, "path-down", "and 2 other hosts is down", |lab, _| {
+        let status = lab.ctl("status").stdout;
+        assert!(status.starts_with("1 volume is unavailable: db."), "{status}");
+        assert!(
+            status.contains("Copies    not known") && status.contains("'torusctl network'"),
+            "{status}"
+        );
+        assert_eq!(lab.ctl("network").success().stdout.matches("down").count(), 6);
+        lab.wire.mend();
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn both_ends_of_a_cut_give_the_same_account() {
+    let lab = Lab::start(3);
+    lab.let_lead(1);
+    for ends in [[2, 3], [1, 2]] {
+        lab.wire.spoil_path(ends[0], ends[1], Fault::Cut);
+        wait_until("all hosts agree", BOUND, || {
+            let [one, other, third] =
+                [ends[0], ends[1], lab.client].map(|it| lab.ctl_on(it, "health").stdout);
+            let agree = one.contains("is down, although") && one == other && one == third;
+            if agree { Ok(()) } else { Err(format!("{one}\n{other}\n{third}")) }
+        });
+        lab.wire.mend();
+        lab.ctl("wait --healthy").success();
+    }
+}

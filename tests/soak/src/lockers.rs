@@ -89,7 +89,7 @@ impl Locker {
         let ttl_ms = self.random.within(TTL_MS);
         let sent = self.shared.record.now();
         let ttl_ms = u32::try_from(ttl_ms).unwrap_or(u32::MAX);
-        let command = Command::OpenSession { owner: owner(name), ttl_ms };
+        let command = Command::OpenSession { owner: owner(name), ttl_ms, origin: None };
         let id = match self.client.execute(command).await {
             Ok(Applied { outcome: Outcome::Session(id), .. }) => id,
             Err(Error::Unavailable { .. } | Error::NotInitialised { .. }) => return None,

@@ -98,6 +98,13 @@ pub(crate) enum PeerCommand {
         #[command(flatten)]
         dry_run: DryRun,
     },
+    /// Forget the faults of a peer's disk, after their cause was mended
+    ///
+    /// A disk that was failing gets single copies again.
+    ClearFaults {
+        #[arg(value_name = "PEER")]
+        peer: PeerName,
+    },
     /// List the background workers of the peers, or pause, resume or run one
     Workers {
         /// Only this peer, or those of this host [default: all]

@@ -45,6 +45,9 @@ pub(crate) enum CredentialsCommand {
         /// The user or the ID, as 'torusctl credentials list' shows them
         #[arg(value_name = "NAME|ID")]
         name: String,
+        /// Only say which open volumes this would cut off
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         missing: IfExists,
     },

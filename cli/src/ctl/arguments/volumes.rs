@@ -122,6 +122,13 @@ pub(crate) enum VolumeCommand {
         #[arg(value_name = "VOLUME")]
         name: String,
     },
+    /// End the report that volumes have lost their clients. Opening a volume ends it too.
+    ForgetClient {
+        #[command(flatten)]
+        names: Names,
+        #[command(flatten)]
+        batch: Batch,
+    },
     /// Bring back deleted volumes with their snapshots.
     Undelete {
         #[command(flatten)]

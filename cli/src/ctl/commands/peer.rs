@@ -9,7 +9,7 @@ use torus_client::cluster::Cluster;
 use torus_client::metadata::{Metadata, names};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::leave::{self, Force};
-use torus_client::peers::{add, stop};
+use torus_client::peers::{add, faults, stop};
 use torus_client::records::peers::PeerResult;
 use torus_client::status::overview::Overview;
 use torus_host::logging;
@@ -66,6 +66,7 @@ pub(super) async fn run(cluster: &Cluster, command: &PeerCommand) -> Result<Repo
             };
             dry_run.run(cluster, replace).await
         }
+        PeerCommand::ClearFaults { peer } => clear_faults(cluster, peer).await,
         PeerCommand::LogLevel { peer, filter } => set_log_filter(cluster, peer, filter).await,
         PeerCommand::OkToStop { peers } => stop::check(cluster, peers).await.map(results::verdict),
         PeerCommand::Promote { peer, instead_of, dry_run } => {
@@ -105,6 +106,16 @@ async fn promote(
 }
 
 /// Works without a majority, which is when logs are needed most.
+async fn clear_faults(cluster: &Cluster, peer: &PeerName) -> Result<Report, Failure> {
+    let cleared = faults::clear(cluster, peer).await?;
+    let text = match cleared.is_empty() {
+        true => format!("Peer {peer} has no faults.\n"),
+        false => format!("Cleared the faults of peer {}.\n", names(cleared.clone())),
+    };
+    let result = PeerResult::Cleared { cleared: cleared.iter().filter_map(|it| it.uuid).collect() };
+    Ok(Report::new(text, result).with_changed(!cleared.is_empty()))
+}
+
 async fn set_log_filter(
     cluster: &Cluster,
     peer: &PeerName,

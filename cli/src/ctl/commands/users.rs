@@ -7,6 +7,7 @@ use std::time::Duration;
 use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::records::users::{UserResult, credentials};
+use torus_client::text::count;
 use torus_client::users::NewCredentials;
 use torus_client::users::console::{self, Link, Tunnel};
 use torus_client::{Failure, users};
@@ -62,7 +63,9 @@ pub(super) async fn manage(
         }
         CredentialsCommand::List { name } => list(cluster, name.as_deref()).await,
         CredentialsCommand::Recover { data_dir } => recover::run(cluster, data_dir).await,
-        CredentialsCommand::Revoke { name, missing } => missing.accept(revoke(cluster, name).await),
+        CredentialsCommand::Revoke { name, dry_run, missing } => {
+            missing.accept(revoke(cluster, name, *dry_run).await)
+        }
     }
 }
 
@@ -74,13 +77,21 @@ async fn create(cluster: &Cluster, new: &NewCredentials) -> Result<Report, Failu
     ))
 }
 
-async fn revoke(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
-    let (id, user) = users::revoke(cluster, name).await?;
-    let owner = user.map_or_else(|| id.to_string(), |user| user.to_string());
-    Ok(Report::new(
-        format!("The credentials of {owner} are no longer valid.\n"),
-        UserResult::Revoked { id },
-    ))
+async fn revoke(cluster: &Cluster, name: &str, is_dry_run: bool) -> Result<Report, Failure> {
+    let (id, open_volumes) = users::open_volumes(cluster, name).await?;
+    let open = match &open_volumes[..] {
+        [] => "no open volume".to_owned(),
+        all => format!("{}: {}", count(all.len(), "open volume"), all.join(", ")),
+    };
+    let text = if is_dry_run {
+        format!("Nothing was changed. Revoking these credentials would cut off {open}.\n")
+    } else {
+        let (_, user) = users::revoke(cluster, &id.to_string()).await?;
+        let owner = user.map_or_else(|| id.to_string(), |user| user.to_string());
+        let cut = (!open_volumes.is_empty()).then(|| format!(" That cuts off {open}."));
+        format!("The credentials of {owner} are no longer valid.{}\n", cut.unwrap_or_default())
+    };
+    Ok(Report::new(text, UserResult::Revoked { id, open_volumes }))
 }
 
 async fn list(cluster: &Cluster, name: Option<&str>) -> Result<Report, Failure> {

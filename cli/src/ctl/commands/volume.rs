@@ -34,6 +34,10 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::Repair { name } => losses::repair(cluster, name).await,
         VolumeCommand::CutLog { name } => losses::cut_log(cluster, name).await,
         VolumeCommand::AcknowledgeLoss { name } => losses::acknowledge(cluster, name).await,
+        VolumeCommand::ForgetClient { names, batch } => {
+            let job = async |volume: &Volume| forget_client(cluster, volume).await;
+            batch.each("change", names, &batch.volumes(cluster, names).await?, job).await
+        }
         VolumeCommand::Evict { name } => evict(cluster, name).await,
         VolumeCommand::Delete { names, force, now, when_unused, batch, missing } => {
             let found =
@@ -100,6 +104,15 @@ async fn set_key(cluster: &Cluster, name: &str, file: Option<&Path>) -> Result<R
          Its clones and older backups of the metadata still have the old one.\n"
     );
     Ok(Report::new(text, VolumeResult::KeyChanged { name }))
+}
+
+async fn forget_client(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> {
+    let (name, has_changed) = (&volume.name, changes::forget_client(cluster, volume).await?);
+    let text = match has_changed {
+        true => format!("The lost client of volume {name} is no longer reported.\n"),
+        false => format!("Volume {name} has lost no client.\n"),
+    };
+    Ok(Report::new(text, VolumeResult::Acknowledged { name }).with_changed(has_changed))
 }
 
 async fn evict(cluster: &Cluster, name: &str) -> Result<Report, Failure> {

@@ -142,8 +142,9 @@ fn obstacle(overview: &Overview) -> Option<String> {
     problems.retain(|problem| problem.code != ProblemCode::Maintenance);
     // Nor do they depend on a backup store, on another cluster, or on a worker that the restart may mend.
     problems.retain(|problem| !problem.code.is_about_backups() && !problem.code.is_about_workers());
-    // A forecast says nothing about the copies.
-    problems.retain(|problem| problem.code != ProblemCode::SpaceRunningOut);
+    // A forecast says nothing about the copies, and neither does the past of a disk.
+    problems
+        .retain(|it| !matches!(it.code, ProblemCode::SpaceRunningOut | ProblemCode::DiskFailing));
     if Severity::of(&problems) > Severity::Notice {
         return problems.into_iter().next().map(|problem| problem.message);
     }

@@ -54,6 +54,12 @@ fn programs_get_bytes() {
               "damaged_volume": null,
               "data_dir": null,
               "device": null,
+              "faults": {
+                "damaged_copies": 0,
+                "failed_reads": 0,
+                "is_failing": false,
+                "sick_hours": 0
+              },
               "host": "127.0.0.1",
               "id": 1,
               "machine": null,

@@ -8,8 +8,6 @@ use crate::status::state::State;
 
 /// Log entries that a healthy member may be behind.
 const LAG_MAX: u64 = 1000;
-/// Log entries after the snapshot: four times as many as there should be.
-const UNSAVED_MAX: u64 = 200_000;
 
 /// All except members that do not answer.
 pub(super) fn of_group(group: &Group) -> Vec<Problem> {
@@ -45,7 +43,7 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
             ),
         );
     } else if let Some(ms) = group.quorum_acked_ms.filter(|_| !group.has_quorum()) {
-        let task = task("check the network and the other peers");
+        let task = task("check the network between the voters with 'torusctl network'");
         add(
             ProblemCode::NoQuorum,
             format!("the leader has not reached a majority for {} s: {task}", ms / 1000),
@@ -89,7 +87,7 @@ fn election_outlook(group: &Group) -> String {
     let slow: Vec<_> = voters.filter_map(slow).collect();
     let (_, running, needed) = group.votes();
     if running >= needed + slow.len() {
-        return "one is being elected; try again in a few seconds".to_owned();
+        return "one is being elected; try again in a few seconds; if this persists, see 'torusctl network'".to_owned();
     }
     format!(
         "disks may be too slow for an election, as a sync takes {}; if this persists, take other \
@@ -113,7 +111,7 @@ fn of_members(group: &Group) -> Vec<Problem> {
                 ProblemCode::MetadataDiskFull,
                 format!("the metadata disk of {name} is full, so it accepts no changes: {task}"),
             );
-        } else if let Some(unsaved) = member.unsaved.filter(|unsaved| *unsaved > UNSAVED_MAX) {
+        } else if let Some(unsaved) = member.unsaved.filter(|it| *it > 4 * member.snapshot_after) {
             add(
                 ProblemCode::SnapshotOverdue,
                 format!(
@@ -126,7 +124,7 @@ fn of_members(group: &Group) -> Vec<Problem> {
             let task = "check its disk and its network";
             add(ProblemCode::PeerBehind, format!("{name} is {lag} log entries behind: {task}"));
         }
-        if member.is_late && member.state == State::Up {
+        if member.is_late && member.state == State::Up && group.has_quorum() {
             add(
                 ProblemCode::VoterLate,
                 format!(

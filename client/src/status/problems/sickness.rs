@@ -2,19 +2,37 @@
 
 use torus_blockstore::Complaint;
 use torus_health::{BadPaths, DiskFault, SlowDisk};
-use torus_metadata::{LinkState, Peer, Volume};
+use torus_metadata::{FaultLog, LinkState, Peer, Volume};
 
 use super::classes::names;
 use super::{Problem, ProblemCode};
 use crate::metadata::Daemon;
 use crate::status::overview::Store;
+use crate::status::peers::Row;
 use crate::text::some_names;
 
 pub(super) fn of_sickness(store: &Store) -> Vec<Problem> {
     let found = store.diagnosis();
     let peers = store.metadata.peers.iter();
     let of_peers = peers.filter_map(|peer| Some(of_peer(store, peer, found.peers.get(&peer.id)?)));
-    of_peers.chain(found.paths.iter().filter_map(of_paths)).collect()
+    let failing = store.peers.peers.iter().filter_map(|row| of_faults(store, row));
+    failing.chain(of_peers).chain(found.paths.iter().filter_map(of_paths)).collect()
+}
+
+/// A disk that is not in the ring endangers no data for long.
+fn of_faults(store: &Store, row: &Row) -> Option<Problem> {
+    let faults = Some(&row.faults).filter(|it| it.is_failing && row.member)?;
+    let (daemon, handle) = (&row.daemon, store.metadata.name_in_commands(&row.daemon));
+    let disk = row.disk().map(|disk| format!(" with {disk}")).unwrap_or_default();
+    let problem = ProblemCode::DiskFailing.problem(format!(
+        "the disk of peer {daemon}{disk} is failing ({} in the last {} days): replace it with 'torusctl \
+         disk replace' on its host; if the cause was a cable or the like, run 'torusctl peer clear-faults \
+         {handle}'",
+        faults.line().unwrap_or("no new faults".to_owned()),
+        FaultLog::DAYS
+    ));
+    // Receivers are told again each time that the number doubles.
+    Some(problem.about(daemon.handle()).with_extent(1 << faults.damaged_copies.max(1).ilog2()))
 }
 
 fn of_peer(store: &Store, peer: &Peer, fault: &DiskFault) -> Problem {

@@ -187,7 +187,7 @@ fn volumes_are_not_called_healthy_while_no_leader_can_confirm_it() {
     assert_eq!(summary(&store.verdicts()), "2 volumes are healthy");
     group.leader = None;
     store.peers = Peers::new(&store.metadata, &group, &up(&[1, 2, 3]));
-    assert_eq!(summary(&store.verdicts()), "2 volumes are in an unknown state: myVolume, disk");
+    assert_eq!(summary(&store.verdicts()), "2 volumes are unavailable: myVolume, disk");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn slow_disks_are_blamed_only_if_an_election_needs_them() {
     group.members[2].slow_vote_ms = Some(450);
     found.extend(find(&group, None));
     expect![[r#"
-        no-leader: the metadata has no leader, so nothing can be changed: one is being elected; try again in a few seconds
+        no-leader: the metadata has no leader, so nothing can be changed: one is being elected; try again in a few seconds; if this persists, see 'torusctl network'
         no-leader: the metadata has no leader, so nothing can be changed: disks may be too slow for an election, as a sync takes 310 ms on peer 1 (127.0.0.1:40001), 450 ms on peer 3 (127.0.0.1:40003); if this persists, take other load off these disks"#]]
     .assert_eq(&lines(&found));
 }
@@ -233,7 +233,7 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
         found.extend(find(&group, None).into_iter().filter(third));
     }
     expect![[r#"
-        no-quorum: the leader has not reached a majority for 7 s: check the network and the other peers
+        no-quorum: the leader has not reached a majority for 7 s: check the network between the voters with 'torusctl network'
         voters-changing: a change of the voters is not finished: wait a few seconds, or repeat the command that began it
         metadata-differs: the peers 1 (127.0.0.1:40001), 2 (127.0.0.1:40002) have different metadata, and no majority says which is right: start the voters that are down; if there are none, compare their volumes, and see 'torusctl recover --help'
         metadata-disk-full: the metadata disk of peer 1 (127.0.0.1:40001) is full, so it accepts no changes: free some space there

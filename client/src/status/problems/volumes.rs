@@ -8,7 +8,7 @@ use torus_metadata::{FeatureLevel, Gap, Loss, Volume, VolumeState};
 
 use super::classes::names;
 use super::sickness::shunned_by;
-use super::{Problem, ProblemCode};
+use super::{Problem, ProblemCode, Severity};
 use crate::advice::readmission;
 use crate::clock::utc;
 use crate::metadata::{Daemon, Metadata};
@@ -48,7 +48,9 @@ pub(super) fn of_volumes(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem>
             advice(store, cause, &all),
         );
         let problem = code.problem(format!("{volumes} {names} {verb} {state}, as {why}: {task}"));
-        problem
+        // They cannot be used yet, so the cluster is not healthy.
+        let severity = if *cause == Cause::Starting { Severity::Warning } else { problem.severity };
+        Problem { severity, ..problem }
             .about(subject)
             .with_extent(all.len() as u64)
             .affecting(all.iter().map(|it| &it.0.name))
@@ -94,6 +96,7 @@ fn code(store: &Store, cause: &Cause, verdict: &VolumeHealth) -> Option<ProblemC
         Cause::Shortage(Shortage::Peers { found, .. }) if *found >= ring.replication as usize => {
             ProblemCode::TooFewPeers
         }
+        Cause::Starting => ProblemCode::StateUnknown,
         Cause::Uncounted if *level >= FeatureLevel::STATES => ProblemCode::StateUnknown,
         Cause::Gap(Gap::SecondHost | Gap::Copies)
         | Cause::Shortage(_)
@@ -168,6 +171,7 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
         Cause::Uncounted => "wait a moment; if this persists, see the worker census in 'torusctl \
              peer workers', and check the network between the peers"
             .to_owned(),
+        Cause::Starting => "wait a moment".to_owned(),
         Cause::FillFails => "correct the error that 'torusctl backup status' shows".to_owned(),
         Cause::Unsound => format!("run 'torusctl volume repair {name}'"),
         Cause::Gap(Gap::Copies | Gap::SecondHost) => {

@@ -152,6 +152,16 @@ fn add_peers(metrics: &mut Metrics, sample: Option<&Sample>) {
         .add("peer_up", "Whether the peer works", |it| it.is_up())
         .add_known("peer_size_bytes", "Size of its store", |it| it.size)
         .add_known("peer_used_bytes", "Used part of its store", |it| it.used)
+        .add("peer_damaged_copies", "Copies that its disk has damaged in the last 28 days", |it| {
+            it.faults.damaged_copies
+        })
+        .add("peer_failed_reads", "Reads that its disk has failed in the last 28 days", |it| {
+            it.faults.failed_reads
+        })
+        .add("peer_sick_hours", "Hours of the last 28 days in which its disk was sick", |it| {
+            it.faults.sick_hours
+        })
+        .add("peer_disk_failing", "Whether its disk should be replaced", |it| it.faults.is_failing)
         .add_known("peer_lag_entries", "Number of Raft log entries by which it lags", |it| {
             member(it.daemon.id?)?.lag
         })

@@ -22,6 +22,7 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
             Some(metadata?.used(it))
         })
         .add("volume_in_use", "Whether a program has it open", |it| it.user().is_some())
+        .add("volume_client_lost", "Whether it has lost its client", |it| it.lost_client.is_some())
         .add_known("volume_limit_iops", "Its limit of requests", |it| limit(it.limits.iops))
         .add_known("volume_limit_bytes_per_second", "Its limit of bandwidth", |it| {
             limit(it.limits.bytes_per_second)

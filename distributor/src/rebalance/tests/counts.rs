@@ -75,7 +75,7 @@ async fn a_peer_that_goes_down_without_losing_a_session_is_followed_by_a_count()
 #[tokio::test]
 async fn a_count_holds_for_later_revisions_that_change_no_place() {
     let (cluster, _daemon) = start().await;
-    let open = Command::OpenSession { owner: "test".to_owned(), ttl_ms: 60_000 };
+    let open = Command::OpenSession { owner: "test".to_owned(), ttl_ms: 60_000, origin: None };
     let revision = cluster.metadata.execute(open).await.unwrap().revision;
     let service = cluster.nodes[0].server.service();
     eventually("the count is confirmed", || service.progress().counted_revision >= Some(revision))

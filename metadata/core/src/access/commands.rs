@@ -6,8 +6,8 @@ use uuid::Uuid;
 
 use crate::clock::now_ms;
 use crate::model::{
-    AuditEntry, Command, IssuedCredentials, Privilege, Snapshot, SnapshotId, Task, Tenancy, Token,
-    Volume, VolumeSetting,
+    AuditEntry, Command, CredentialsId, IssuedCredentials, Privilege, Snapshot, SnapshotId, Task,
+    Tenancy, Token, Volume, VolumeSetting,
 };
 use crate::state::{AuditContext, Sender, State};
 
@@ -47,7 +47,11 @@ pub fn admit(state: &State, caller: &Caller, command: &mut Command) -> Option<Au
         *command = Command::CreateOwnVolume { credentials: *id, name, size: *size, key };
     }
     match (&mut *command, user) {
-        (Command::OpenSession { owner, .. }, Some(user)) => *owner = own_session(user, owner),
+        (Command::OpenSession { owner, origin, .. }, Some(user)) => {
+            *owner = own_session(user, owner);
+            origin.get_or_insert_default().credentials =
+                caller.user.as_deref().map(|(id, _)| CredentialsId(*id));
+        }
         (Command::Provision(new), user) => {
             let controller = user.filter(|user| user.duty == Some(Duty::Controller));
             new.tenancy = controller

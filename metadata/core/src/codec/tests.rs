@@ -194,7 +194,7 @@ fn example() -> Machine {
         Command::AllocateNode { peer: fixtures::peer_id(1) },
         Command::RegisterPeer(fixtures::peer(1)),
         Command::CreateVolume { name: "v".to_owned(), size: 1 << 30, spec: None, key: None },
-        Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000 },
+        Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000, origin: None },
         Command::LockVolume { volume, session: SessionId(5), writer: None, former: None },
         Command::ReserveINodes { volume, epoch: Epoch(1), count: 3 },
         Command::CommitWindow { volume, window },

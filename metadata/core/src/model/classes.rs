@@ -129,11 +129,12 @@ impl Ring {
         members.map(|member| member.peer).collect()
     }
 
-    /// Gives the members the classes that their peers have reported.
+    /// Gives the members the classes that their peers have reported, and marks those whose disks are failing.
     pub fn take_classes<'a>(&mut self, peer: impl Fn(PeerId) -> Option<&'a Peer>) {
         for member in &mut self.members {
             if let Some(peer) = peer(member.peer) {
                 member.class = peer.class().cloned();
+                member.is_failing = peer.has_failing_disk().then_some(true);
             }
         }
     }

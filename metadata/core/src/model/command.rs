@@ -13,6 +13,7 @@ use super::{
     VolumeSetting, Window, WriterId, WriterRequestId,
 };
 use super::{ClusterSetting, FormerState, Past, RingVersion, Shortening, Tenancy, WriterSite};
+use super::{Faults, SessionOrigin};
 
 /// A change of the state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -111,6 +112,8 @@ pub enum Command {
     OpenSession {
         #[n(0)] owner: String,
         #[n(1)] ttl_ms: u32,
+        /// Ignored below level 11, as older members do.
+        #[n(2)] origin: Option<SessionOrigin>,
     },
     /// Ends a session and releases its locks.
     #[n(16)]
@@ -544,4 +547,12 @@ pub enum Command {
     /// Records what a member of the former generation knows beyond the fork; returns that.
     #[n(124)]
     ReportFormerState(#[n(0)] Box<FormerState>),
+    /// Adds to the faults of a peer's disk, and forgets the old ones. The time is in milliseconds since 1970.
+    #[n(125)]
+    RecordFaults(#[n(0)] PeerId, #[n(1)] Faults, #[n(2)] u64),
+    #[n(126)]
+    ClearFaults(#[n(0)] PeerId),
+    /// Ends the report of a [lost client](Volume::lost_client).
+    #[n(127)]
+    ForgetClient(#[n(0)] VolumeId),
 }

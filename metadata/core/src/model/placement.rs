@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, DiskClass, ErasureCode, Layout};
+use torus_blockstore::{BlockIndex, BlockKind, BlockRef, DiskClass, ErasureCode, Layout, PeerId};
 
-use super::{Coding, Feed, Mark, Ring, RingVersion, Volume, Window};
+use super::{Coding, Feed, Mark, Ring, RingKind, RingVersion, Volume, Window};
 use crate::planted::{InjectedBug, is_planted};
 
 impl Volume {
@@ -126,6 +126,17 @@ impl Ring {
     /// The layout with this ring's rule for zones. Up to three copies have only one way to be split.
     pub fn with_split(&self, layout: Layout) -> Layout {
         Layout { split: self.split.filter(|_| layout.copies > 3), ..layout }
+    }
+
+    /// The members that get no new blocks of this layout: failing disks, if there is one copy and another place for it.
+    /// Older clients do not know this rule, so a window has to name them as excluded.
+    pub fn shunned(&self, layout: &Layout) -> BTreeSet<PeerId> {
+        let usable = || self.members.iter().filter(|it| !it.is_away && it.suits(layout));
+        let has_choice = || usable().any(|member| member.is_failing.is_none());
+        if layout.copies > 1 || self.kind == RingKind::Single || !has_choice() {
+            return BTreeSet::new();
+        }
+        usable().filter(|member| member.is_failing.is_some()).map(|member| member.peer).collect()
     }
 
     /// The other ring versions that the windows of these volumes use.

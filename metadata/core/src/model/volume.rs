@@ -11,8 +11,8 @@ use uuid::Uuid;
 
 use super::{
     Census, Classes, Compaction, Cooling, Feed, Findings, Head, History, Home, Limits, LogPosition,
-    Loss, Parent, Revision, Ring, RingVersion, SessionId, Snapshot, SnapshotId, SnapshotOwner,
-    VolumeFormat, WriterAnswer, WriterId, WriterRequest, WriterSite,
+    Loss, LostClient, Parent, Revision, Ring, RingVersion, SessionId, Snapshot, SnapshotId,
+    SnapshotOwner, VolumeFormat, WriterAnswer, WriterId, WriterRequest, WriterSite,
 };
 
 /// A block volume.
@@ -147,6 +147,9 @@ pub struct Volume {
     pub writer_site: Option<WriterSite>,
     #[n(42)]
     pub history: Option<Box<History>>,
+    /// Set until a client opens the volume again, or an operator acknowledges it.
+    #[n(43)]
+    pub lost_client: Option<Box<LostClient>>,
 }
 
 /// A deleted volume that others still need. It is renamed, and goes to the trash after them.
@@ -250,6 +253,7 @@ impl Volume {
             home: None,
             writer_site: None,
             history: None,
+            lost_client: None,
         }
     }
 
@@ -287,6 +291,12 @@ impl Volume {
             .map(|lock| &lock.owner)
             .or(self.sharers.values().next())
             .map(String::as_str)
+    }
+
+    /// The sessions that have the volume or one of its snapshots open.
+    pub fn sessions(&self) -> impl Iterator<Item = &SessionId> {
+        let readers = self.snapshots.iter().flat_map(|snapshot| &snapshot.readers);
+        self.lock.iter().map(|lock| &lock.session).chain(self.sharers.keys()).chain(readers)
     }
 
     /// The snapshots that these volumes were cloned from.

@@ -108,9 +108,7 @@ impl State {
     }
 
     fn check_sessions(&self, volume: &Volume) {
-        let readers = volume.snapshots.iter().flat_map(|snapshot| &snapshot.readers);
-        let holder = volume.lock.iter().map(|lock| &lock.session);
-        for session in holder.chain(readers).chain(volume.sharers.keys()) {
+        for session in volume.sessions() {
             assert!(self.sessions.contains_key(session), "session {session} has ended: {volume:?}");
         }
         match &volume.lock {

@@ -3,7 +3,7 @@
 use torus_blockstore::{Epoch, PeerId, VolumeId};
 
 use super::{Change, State};
-use crate::model::{Event, Findings, LostLog, Refusal, StoreReport};
+use crate::model::{Event, FaultLog, Findings, LostLog, Refusal, StoreReport};
 
 impl State {
     pub(super) fn record_findings(
@@ -43,6 +43,36 @@ impl State {
         let peer = self.peers.get_mut(&peer).ok_or(Refusal::NoSuchPeer)?;
         peer.store = Some(report);
         Change::done(vec![Event::PeerChanged(peer.clone())])
+    }
+
+    /// A failing disk gets no single copies. All peers must agree on the places of blocks, so that takes a new ring.
+    pub(super) fn change_faults(
+        &mut self,
+        id: PeerId,
+        change: impl FnOnce(&FaultLog) -> FaultLog,
+    ) -> Result<Change, Refusal> {
+        let peer = self.peers.get_mut(&id).ok_or(Refusal::NoSuchPeer)?;
+        let was_failing = peer.has_failing_disk();
+        let faults = Some(change(&peer.faults.clone().unwrap_or_default()));
+        let faults = faults.filter(|faults| !faults.is_empty());
+        if peer.faults == faults {
+            return Change::nothing();
+        }
+        peer.faults = faults;
+        let mut events = vec![Event::PeerChanged(peer.clone())];
+        if peer.has_failing_disk() != was_failing {
+            let ring = self.ring_with_classes()?;
+            events.push(self.renew_ring(ring));
+        }
+        Change::done(events)
+    }
+
+    pub(super) fn forget_client(&mut self, id: VolumeId) -> Result<Change, Refusal> {
+        let volume = self.volume_mut(id)?;
+        match volume.lost_client.take() {
+            Some(_) => Change::done(vec![Event::VolumeChanged(volume.clone())]),
+            None => Change::nothing(),
+        }
     }
 
     pub(super) fn report_cut_log(&mut self, id: VolumeId, epoch: Epoch) -> Result<Change, Refusal> {

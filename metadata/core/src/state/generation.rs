@@ -56,8 +56,7 @@ impl State {
         let seconds = seconds(now_ms);
         let sessions: Vec<_> = self.sessions.keys().copied().collect();
         // No events are needed: whoever watched the former group has to list everything again.
-        let ended = self.expire_sessions(&sessions);
-        assert!(ended.is_ok(), "the end of sessions is never refused");
+        sessions.into_iter().for_each(|session| drop(self.end_session(session, None)));
         self.drop_retired(&mut Vec::new());
         self.revision = Revision(REVISIONS.advance(self.revision.0, seconds));
         for volume in self.volumes.values_mut().chain(self.trash.values_mut()) {

@@ -20,7 +20,7 @@ impl State {
     ) -> Result<Change, Refusal> {
         let Some(known) = self.peers.get(&peer) else { return Err(Refusal::NoSuchPeer) };
         let former = known.presence;
-        let mut opened = self.open_session(format!("peer {}", known.address), ttl_ms)?;
+        let mut opened = self.open_session(format!("peer {}", known.address), ttl_ms, None)?;
         if let (Outcome::Session(session), Some(events), Some(peer)) =
             (&opened.outcome, &mut opened.events, self.peers.get_mut(&peer))
         {

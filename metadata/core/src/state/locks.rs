@@ -4,9 +4,13 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use super::floor::lift;
 use super::format::too_new;
+use super::sessions::{lost_client, serves};
 use super::validation::in_use;
 use super::{Change, State, requests};
-use crate::model::{Event, FeatureLevel, Lock, Outcome, Refusal, SessionId, WriterId, WriterSite};
+use crate::model::{
+    Disconnect, Event, FeatureLevel, Lock, Outcome, Refusal, Session, SessionId, Volume, WriterId,
+    WriterSite,
+};
 
 impl State {
     pub(super) fn lock_volume(
@@ -17,7 +21,7 @@ impl State {
         former: Option<Epoch>,
         site: Option<WriterSite>,
     ) -> Result<Change, Refusal> {
-        let owner = self.owner_of(session)?;
+        let holder = self.session(session)?;
         let Self { level, floor, .. } = *self;
         let volume = self.volume_mut(volume)?;
         if site.is_none() && volume.needs_new_writer() {
@@ -39,8 +43,7 @@ impl State {
         }
         volume.writer = writer;
         volume.writer_site = site;
-        volume.lock =
-            Some(Lock { session, epoch: volume.epoch, owner, is_wanted: false, is_stalled: None });
+        give_lock(volume, &holder);
         requests::fail_all(volume);
         Change::with(Outcome::Epoch(volume.epoch), vec![Event::VolumeChanged(volume.clone())])
     }
@@ -51,7 +54,7 @@ impl State {
         session: SessionId,
         epoch: Epoch,
     ) -> Result<Change, Refusal> {
-        let owner = self.owner_of(session)?;
+        let holder = self.session(session)?;
         let volume = self.volume_of_epoch(volume, epoch)?;
         match &volume.lock {
             Some(lock) if lock.session == session => Change::nothing(),
@@ -59,8 +62,7 @@ impl State {
             // The volume was never locked, so there is no lock to take again.
             None if epoch == Epoch(0) => Err(Refusal::NotLocked { epoch }),
             None => {
-                volume.lock =
-                    Some(Lock { session, epoch, owner, is_wanted: false, is_stalled: None });
+                give_lock(volume, &holder);
                 Change::done(vec![Event::VolumeChanged(volume.clone())])
             }
         }
@@ -92,12 +94,18 @@ impl State {
         volume: VolumeId,
         epoch: Epoch,
     ) -> Result<Change, Refusal> {
+        let lost = self.volumes.get(&volume).and_then(|volume| {
+            let mut sessions = volume.sessions().filter_map(|id| self.sessions.get(id));
+            sessions.find_map(|session| lost_client(volume, session, Disconnect::Evicted))
+        });
+        let lost = lost.filter(|_| self.level >= FeatureLevel::FAULTS);
         let volume = self.volume_of_epoch(volume, epoch)?;
         // The epoch of these belongs to the peer that feeds them.
         if volume.is_fed_only() {
             return Err(Refusal::NoWriter { name: volume.name.clone() });
         }
         volume.epoch = Epoch(epoch.0 + 1);
+        volume.lost_client = lost.or(volume.lost_client.take());
         volume.lock = None;
         volume.writer = None;
         volume.sharers.clear();
@@ -119,16 +127,24 @@ impl State {
         volume: VolumeId,
         session: SessionId,
     ) -> Result<Change, Refusal> {
-        let owner = self.owner_of(session)?;
+        let holder = self.session(session)?;
         let volume = self.volume_mut(volume)?;
-        match volume.sharers.insert(session, owner) {
-            Some(_) => Change::nothing(),
-            None => Change::done(vec![Event::VolumeChanged(volume.clone())]),
+        if volume.sharers.insert(session, holder.owner).is_some() {
+            return Change::nothing();
         }
+        volume.lost_client = None;
+        Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
 
-    fn owner_of(&self, session: SessionId) -> Result<String, Refusal> {
-        let session = self.sessions.get(&session).ok_or(Refusal::NoSuchSession)?;
-        Ok(session.owner.clone())
+    fn session(&self, session: SessionId) -> Result<Session, Refusal> {
+        self.sessions.get(&session).cloned().ok_or(Refusal::NoSuchSession)
+    }
+}
+
+fn give_lock(volume: &mut Volume, holder: &Session) {
+    let (session, epoch, owner) = (holder.id, volume.epoch, holder.owner.clone());
+    volume.lock = Some(Lock { session, epoch, owner, is_wanted: false, is_stalled: None });
+    if serves(volume, holder) {
+        volume.lost_client = None;
     }
 }

@@ -51,6 +51,7 @@ impl State {
         peer.presence = self.peers.get(&peer.id).map_or(Presence::Unknown, |it| it.presence);
         peer.site = self.peers.get(&peer.id).and_then(|known| known.site.clone());
         peer.store = self.peers.get(&peer.id).and_then(|known| known.store);
+        peer.faults = self.peers.get(&peer.id).and_then(|known| known.faults.clone());
         peer.went_back = self.peers.get(&peer.id).and_then(|known| known.went_back);
         if self.peers.get(&peer.id) == Some(&peer) {
             return Change::nothing();

@@ -30,6 +30,7 @@ impl State {
         self.rename_volume(&name, retired_name(id.get(), &name))?;
         let volume = self.volume_mut(id)?;
         volume.retired = Some(Retired { name, at_ms, kept });
+        volume.lost_client = None;
         Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
 

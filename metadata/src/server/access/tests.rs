@@ -54,7 +54,10 @@ fn each_role_has_its_calls() {
         Command::LockVolume { volume, session, writer: None, former: None }
     };
     let calls = [
-        ("open a session", execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000 })),
+        (
+            "open a session",
+            execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000, origin: None }),
+        ),
         ("write disk", execute(lock(1))),
         ("write logs", execute(lock(2))),
         (
@@ -122,7 +125,10 @@ fn a_viewer_changes_nothing_and_automation_changes_only_volumes() {
     let calls = [
         (Call::Query(Query::Audit, Freshness::Stale), [true, true]),
         (Call::Query(Query::Record(Table::Secrets, "s".into()), Freshness::Stale), [false, false]),
-        (execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000 }), [false, true]),
+        (
+            execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000, origin: None }),
+            [false, true],
+        ),
         (execute(fixtures::create("new")), [false, true]),
         (execute(Command::DeleteVolume { volume: volume(1), force: true }), [false, true]),
         (execute(Command::PurgeVolume(volume(1))), [false, true]),
@@ -155,7 +161,8 @@ fn clients_end_only_their_own_sessions() {
     let mut state = state();
     let client = caller(Role::Client(BTreeMap::new()));
     let mut open = |caller: &Caller| {
-        let mut call = execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000 });
+        let mut call =
+            execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000, origin: None });
         authorize(&state, caller, &mut call).unwrap();
         let Call::Execute(_, command, None, _) = call else { panic!("{call:?}") };
         match state.apply(command).0.unwrap().outcome {

@@ -81,6 +81,8 @@ fn volumes(answers: &Answers) {
     site.record_when("volume info disk", |info| info["space"].is_object());
     site.watch();
     site.record("volume evict disk");
+    site.record("volume info disk");
+    site.record("volume forget-client disk");
     site.record("volume repair disk");
     site.record("volume acknowledge-loss disk");
 }
@@ -235,6 +237,7 @@ fn membership(answers: &Answers) {
         "member voters 3
          member remove 4
          peer add 2
+         peer clear-faults 2
          peer promote 2
          member transfer-leader 2
          peer replace 2 3",

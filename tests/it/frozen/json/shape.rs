@@ -14,6 +14,7 @@ const SHARED: &[(&str, &[&str])] = &[
     ("Default schedule", &["defaults[]"]),
     ("Head", &["head"]),
     ("Job", &["jobs[]"]),
+    ("Client", &["lost_client"]),
     ("Problem", &["problems[]"]),
     ("Rate", &["read", "write", "flush", "trim"]),
     ("Ring", &["torusctl peer:ring", "torusctl metadata:ring", "torusctl watch:ring"]),
@@ -70,6 +71,7 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "torusctl peer workers:peers[].error", "workers[].last_error", "workers[].reason", "state_reason", "undo",
     ]),
     ("Head", &["volumes[].head", "deleted_volumes[].head", "torusctl volume:head"]),
+    ("Client", &["lost_client"]),
     ("object", &["torusctl volume info:space", "torusctl volume repair:left"]),
 ];
 
@@ -79,6 +81,8 @@ const ELEMENTS: &[(&str, &[&str])] = &[
     (
         "string",
         &[
+            "open_volumes[]",
+            "cleared[]",
             "clones[]",
             "excluded[]",
             "labels.*",

@@ -103,7 +103,7 @@ impl Caller {
         let ttl_ms = *self.rng.pick(&[1500, 3000, 6000]);
         let number = self.note("opens a session");
         let at = self.world.trace.now();
-        let open = Command::OpenSession { owner: self.name.clone(), ttl_ms };
+        let open = Command::OpenSession { owner: self.name.clone(), ttl_ms, origin: None };
         let opened = self.client.execute(open).await;
         let Ok(Applied { outcome: Outcome::Session(id), .. }) = opened else { return None };
         self.note(&format!("has {id}"));

@@ -184,7 +184,8 @@ async fn final_reads(world: &Arc<World>) {
     while caller.read_ring().await.is_none() {}
     // The service must accept commands again.
     let client = Client::over(dial(), addresses(world));
-    let open = || Command::OpenSession { owner: "operator".to_owned(), ttl_ms: 60_000 };
+    let open =
+        || Command::OpenSession { owner: "operator".to_owned(), ttl_ms: 60_000, origin: None };
     while client.execute(open()).await.is_err() {}
     while client.query(Query::Sessions).await.is_err() {}
 }

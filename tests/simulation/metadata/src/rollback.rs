@@ -132,7 +132,7 @@ async fn check_names(world: &World, before: &[Volume]) {
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
     };
-    let open = Command::OpenSession { owner: "operator".to_owned(), ttl_ms: 60_000 };
+    let open = Command::OpenSession { owner: "operator".to_owned(), ttl_ms: 60_000, origin: None };
     let Outcome::Session(session) = execute(open).await else { return };
     for old in before {
         let volume = old.id;

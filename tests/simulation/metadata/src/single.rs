@@ -39,7 +39,7 @@ pub(crate) async fn survive(world: &Arc<World>, fault: SingleFault) {
     }
     let client = Client::over(dial(), addresses(world));
     let ttl_ms = u32::try_from(TTL.as_millis()).unwrap_or(u32::MAX);
-    let open = || Command::OpenSession { owner: "operator".to_owned(), ttl_ms };
+    let open = || Command::OpenSession { owner: "operator".to_owned(), ttl_ms, origin: None };
     let session = loop {
         if let Ok(Applied { outcome: Outcome::Session(id), .. }) = client.execute(open()).await {
             break id;

@@ -414,7 +414,7 @@ impl Cluster {
 
     /// Where a new process of a host finds the journals of the former one. If that still runs, they are
     /// in different containers.
-    fn journal(&self, host: u32, process: &Arc<Process>) -> JournalDirectory {
+    pub(crate) fn journal(&self, host: u32, process: &Arc<Process>) -> JournalDirectory {
         let new = SimDisk::new(0, 1 << 30);
         let mut memories = lock(&self.memories);
         let (user, disk) =

@@ -25,7 +25,7 @@ impl World {
         let (volume, log, epoch) = (self.metadata(name).id, INodeIndex(1), Epoch(1));
         let mut map = Map::new(volume, BlockSpec::default());
         fill(&mut map);
-        let opened = Command::OpenSession { owner: "builder".into(), ttl_ms: 1000 };
+        let opened = Command::OpenSession { owner: "builder".into(), ttl_ms: 1000, origin: None };
         let Outcome::Session(session) = self.try_execute(opened).unwrap().outcome else { panic!() };
         self.execute(Command::LockVolume { volume, session, writer: None, former: None });
         self.execute(Command::ReserveINodes { volume, epoch, count: 2 });

@@ -8,7 +8,7 @@ use torus_client::cluster::Cluster;
 use torus_client::metadata::Metadata;
 use torus_client::size::Bytes;
 use torus_client::status::overview::Overview;
-use torus_client::status::peers::{Peers, share};
+use torus_client::status::peers::{DiskFaults, Peers, share};
 use torus_client::{Code, Failure};
 
 use self::inventory::Inventory;
@@ -19,7 +19,7 @@ use super::survey::Survey;
 use super::tenant::Roster;
 use crate::report::{Report, cell, table};
 
-const HEADING: [&str; 12] = [
+const HEADING: [&str; 13] = [
     "DIRECTORY",
     "DEVICE",
     "SERVICE",
@@ -32,6 +32,7 @@ const HEADING: [&str; 12] = [
     "HTTP",
     "MODEL",
     "SERIAL",
+    "FAULTS",
 ];
 
 pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
@@ -45,6 +46,7 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
             .is_ok()
             .then(|| row.map_or("not in the cluster".to_owned(), |row| row.state_text()));
         let (size, used) = row.map_or((None, None), |row| (row.size, row.used));
+        let faults = row.map(|row| row.faults);
         let service_state = disk.service.state()?;
         rows.push(vec![
             disk.dir.display().to_string(),
@@ -59,8 +61,9 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
             cell(http_address(disk), "-"),
             labels(&disk.drives, |drive| &drive.model),
             labels(&disk.drives, |drive| &drive.serial),
+            cell(faults.map(faults_text), "?"),
         ]);
-        disks.push(Listed { disk: record(disk), service_state, state, size, used });
+        disks.push(Listed { disk: record(disk), service_state, state, size, used, faults });
     }
     let mut text = match rows.is_empty() {
         true => "This host has no disks. Add one with 'torusctl disk add DEVICE'.\n".to_owned(),
@@ -81,6 +84,13 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
         }
     }
     Ok(Report { failure, ..Report::new(text, list) })
+}
+
+fn faults_text(faults: DiskFaults) -> String {
+    match (faults.is_failing, faults.line()) {
+        (true, line) => format!("failing{}", line.map(|it| format!(": {it}")).unwrap_or_default()),
+        (false, line) => cell(line, "-"),
+    }
 }
 
 fn labels(drives: &[Drive], label: fn(&Drive) -> &Option<String>) -> String {

@@ -1,6 +1,7 @@
 //! The results of `torusctl disk`, as programs get them.
 
 use serde::{Deserialize, Serialize};
+use torus_client::status::peers::DiskFaults;
 use uuid::Uuid;
 
 /// What the label of a drive says.
@@ -64,6 +65,7 @@ pub(super) struct Listed {
     pub(super) state: Option<String>,
     pub(super) size: Option<u64>,
     pub(super) used: Option<u64>,
+    pub(super) faults: Option<DiskFaults>,
 }
 
 /// What a command has changed, and what is left to do for the administrator.

@@ -13,7 +13,7 @@ use torus_client::size::{self, Bytes};
 use torus_client::status::backups::BackupStatus;
 use torus_client::status::causes;
 use torus_client::status::volumes::VolumeHealth;
-use torus_client::text::{count, may_fail};
+use torus_client::text::{count, may_fail, some_names};
 use torus_client::volumes::history::{covered_text, replay_text};
 use torus_client::volumes::lineage::{clones, is_leftover, parent};
 use torus_client::volumes::selection::means;
@@ -115,8 +115,12 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
     heading.extend(columns.iter().map(|(name, _)| *name));
     heading.extend(has_clones.then_some("CLONE OF"));
     heading.extend(["STATE", "IN USE BY"]);
-    let leftovers: String = volumes.iter().filter_map(leftover).collect();
-    table(&heading, volumes.iter().zip(metadata.judge(volumes)).map(row)) + &leftovers
+    let mut notes: String = volumes.iter().filter_map(leftover).collect();
+    let lost = volumes.iter().filter(|it| it.lost_client.is_some()).map(|it| &*it.name);
+    if lost.clone().next().is_some() {
+        notes += &format!("The client of {} was lost: see 'torusctl status'.\n", some_names(lost));
+    }
+    table(&heading, volumes.iter().zip(metadata.judge(volumes)).map(row)) + &notes
 }
 
 /// A note on a volume whose import was killed.
@@ -148,6 +152,10 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
     lines.splice(1..1, state_lines(volume, metadata));
     let sharers: Vec<&str> = volume.sharers.values().map(String::as_str).collect();
     lines.extend((!sharers.is_empty()).then(|| ("Shared by", sharers.join(", "))));
+    let lost = volume.lost_client.as_ref();
+    lines.extend(
+        lost.map(|it| ("Lost client", format!("{} {}", it.owner, causes::disconnect(it.cause)))),
+    );
     lines.extend(volume.mirror.clone().map(|mirror| ("Mirror", mirror)));
     let feed = || records::feed(volume).map(|feed| ("Feed", feed.to_owned()));
     lines.extend(replay_text(volume).map(|text| ("Replaying", text)).or_else(feed));
@@ -227,7 +235,7 @@ mod tests {
             disk      10.0 GiB   0 B            2          0  healthy  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
-        expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"history_ms":null,"home":"none","home_host":null,"hosts_may_fail":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"state":"healthy","state_reason":null,"state_since_ms":null,"used":0,"waits_for":[],"windows":[]}"#]].assert_eq(&records::to_json(records::volumes::listed(&metadata.volumes[1], &metadata)).to_string());
+        expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"history_ms":null,"home":"none","home_host":null,"hosts_may_fail":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"lost_client":null,"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"state":"healthy","state_reason":null,"state_since_ms":null,"used":0,"waits_for":[],"windows":[]}"#]].assert_eq(&records::to_json(records::volumes::listed(&metadata.volumes[1], &metadata)).to_string());
         expect![[r#"
             Name:         myVolume
             State:        healthy

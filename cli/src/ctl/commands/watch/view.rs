@@ -275,7 +275,7 @@ fn things(event: Event) -> Vec<(Key, Option<Item>)> {
         }
         Event::PeerRemoved(id) => vec![((Kind::Peers, id.to_string()), None)],
         Event::SessionOpened(session) => {
-            let Session { id, owner, ttl_ms } = &session;
+            let Session { id, owner, ttl_ms, .. } = &session;
             let text = format!("{id}: {owner}, {ttl_ms} ms");
             one(Kind::Sessions, id.to_string(), text, to_json(records::session(&session)))
         }

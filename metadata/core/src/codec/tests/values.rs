@@ -225,6 +225,7 @@ prop_compose! {
                 period_ms: size, log_from: Some(last_snapshot_id), ..History::default()
             })),
             snapshot_bytes: Some(size),
+            lost_client: Some(Box::new(crate::LostClient { owner: name.clone(), cause: crate::Disconnect::Revoked })),
             retired: Some(crate::model::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
             tenancy: Some(crate::model::Tenancy {
                 controller: torus_dial::Name::from_text(&name),
@@ -269,7 +270,7 @@ prop_compose! {
     ) -> Ring {
         let members = members.into_iter().map(|(peer, weight, zone, is_away)| {
             let (class, size) = (classes().class.filter(|_| is_away), weight.checked_mul(2));
-            RingMember { peer, weight, zone, is_away, class, size }
+            RingMember { peer, weight, zone, is_away, class, size, is_failing: is_away.then_some(true) }
         }).collect();
         Ring { version: RingVersion(version), kind, replication, members, split: None }
     }
@@ -286,7 +287,9 @@ prop_compose! {
         site in proptest::option::of(sites()),
         went_back in proptest::option::of(any::<u64>().prop_map(RingVersion)),
     ) -> Peer {
-        Peer { id, address, zone, size_blocks, node: node.map(NodeId), presence, site, went_back, store: Some(STORE) }
+        let faults = node.map(|ms| crate::FaultLog::default().with(crate::Faults::sick_at(ms), ms));
+        let (node, store) = (node.map(NodeId), Some(STORE));
+        Peer { id, address, zone, size_blocks, node, presence, site, went_back, store, faults }
     }
 }
 
@@ -323,6 +326,7 @@ pub(super) fn sessions() -> impl Strategy<Value = Session> {
         id: SessionId(id),
         owner,
         ttl_ms,
+        origin: (ttl_ms % 2 == 0).then(Default::default),
     })
 }
 

@@ -39,6 +39,9 @@ impl Command {
             Self::GiveUpPeer(peer) => cluster(5, ADMIN).risky().audit(|c| format!("give up peer {}", c.peer(*peer))),
             Self::DescribePeer { .. } => cluster(9, DAEMON).unaudited(),
             Self::RecordStamp(..) | Self::ReportStore(..) => cluster(10, DAEMON).unaudited(),
+            Self::RecordFaults(..) => cluster(11, DAEMON).unaudited(),
+            Self::ClearFaults(peer) => cluster(11, OPERATOR)
+                .audit(|c| format!("clear the faults of peer {}", c.peer(*peer))),
             Self::SetRing(ring) => cluster(ring.level().0, OPERATOR).risky().audit(|c| c.ring_changes(ring)),
             Self::SetHealing(healing) => cluster(healing.level().0, OPERATOR).audit(|c| c.healing_changes(*healing)),
             Self::SetVolumeDefaults(new) => cluster(new.level().0, OPERATOR).audit(|c| c.default_changes(new)),
@@ -229,6 +232,8 @@ impl Command {
             }
             Self::AcknowledgeLoss(id) => volume(10, VOLUME_OPERATOR, id, Annotate)
                 .audit(|c| format!("acknowledge the loss in volume {}", c.volume(id))),
+            Self::ForgetClient(id) => volume(11, VOLUME_OPERATOR, id, Annotate)
+                .audit(|c| format!("forget the lost client of volume {}", c.volume(id))),
             Self::CutLog(id) => volume(11, VOLUME_ADMIN, id, Annotate)
                 .audit(|c| format!("cut the log of volume {}", c.volume(id))),
 

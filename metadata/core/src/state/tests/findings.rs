@@ -5,6 +5,7 @@ use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex};
 use super::feeds::{VOLUME, apply};
 use super::script::{parse, prepared};
 use crate::model::{Census, Command, FeatureLevel, Findings, LogPosition, LostLog, Refusal};
+use crate::model::{Disconnect, SessionId, SessionOrigin, WriterId};
 use crate::state::State;
 
 const CUT: Command = Command::CutLog(VOLUME);
@@ -70,4 +71,65 @@ fn a_doubt_ends_when_the_log_has_moved_on() {
         apply(state, command).unwrap();
     }
     assert!(matches!(apply(state, CUT), Err(Refusal::EndNotInDoubt { .. })));
+}
+
+/// Opens a session, and locks the volume with a journal.
+fn serve(state: &mut State, owner: &str, origin: SessionOrigin) -> SessionId {
+    let open = Command::OpenSession { owner: owner.to_owned(), ttl_ms: 1000, origin: Some(origin) };
+    apply(state, open).unwrap();
+    let (session, former) = (SessionId(state.revision.0), Some(state.volumes[&VOLUME].epoch));
+    let writer = Some(WriterId(7));
+    apply(state, Command::LockPlacedVolume { volume: VOLUME, session, writer, former }).unwrap();
+    session
+}
+
+fn lost(state: &State) -> Option<(&str, Disconnect)> {
+    state.volumes[&VOLUME].lost_client.as_ref().map(|it| (&*it.owner, it.cause))
+}
+
+#[test]
+fn a_client_that_does_not_close_its_volume_is_remembered_until_another_serves_it() {
+    let (client, job) =
+        (SessionOrigin::default(), SessionOrigin { credentials: None, is_job: true });
+    let state = &mut State { level: FeatureLevel::OWN, ..prepared("create v 4096") };
+    let session = serve(state, "clean", client);
+    apply(state, Command::CloseSession(session)).unwrap();
+    assert_eq!(lost(state), None);
+    for (owner, origin) in [("frozen", client), ("recovery", job)] {
+        let session = serve(state, owner, origin);
+        apply(state, Command::ExpireSessions(vec![session])).unwrap();
+        assert_eq!(lost(state), Some(("frozen", Disconnect::Expired)));
+    }
+    serve(state, "next", client);
+    assert_eq!(lost(state), None);
+    let epoch = state.volumes[&VOLUME].epoch;
+    apply(state, Command::EvictWriter { volume: VOLUME, epoch }).unwrap();
+    assert_eq!(lost(state), Some(("next", Disconnect::Evicted)));
+    apply(state, Command::ForgetClient(VOLUME)).unwrap();
+    assert_eq!(lost(state), None);
+}
+
+#[test]
+fn a_volume_that_another_client_shares_has_lost_none() {
+    let state = &mut State { level: FeatureLevel::OWN, ..prepared("create v 4096") };
+    let sessions = ["first", "second"].map(|owner| {
+        let session = serve(state, owner, SessionOrigin::default());
+        apply(state, Command::ShareVolume { volume: VOLUME, session }).unwrap();
+        session
+    });
+    for (session, expected) in
+        sessions.into_iter().zip([None, Some(("second", Disconnect::Expired))])
+    {
+        apply(state, Command::ExpireSessions(vec![session])).unwrap();
+        assert_eq!(lost(state), expected);
+    }
+}
+
+#[test]
+fn older_members_know_no_lost_clients() {
+    let state = &mut State { level: FeatureLevel(10), ..prepared("create v 4096") };
+    let session = serve(state, "frozen", SessionOrigin::default());
+    assert_eq!(state.sessions[&session].origin, None);
+    apply(state, Command::ExpireSessions(vec![session])).unwrap();
+    assert_eq!(lost(state), None);
 }

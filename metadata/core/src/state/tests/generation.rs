@@ -24,7 +24,7 @@ fn used_state() -> State {
         create("disk"),
         create("gone"),
         Command::DeleteVolume { volume: VolumeId::new(2).unwrap(), force: false },
-        Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000 },
+        Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000, origin: None },
         Command::LockVolume { volume, session: SessionId(8), writer: None, former: None },
         Command::ReserveINodes { volume, epoch: Epoch(1), count: 3 },
     ];
@@ -59,7 +59,7 @@ fn new_numbers_are_above_those_of_the_former_group() {
     assert!(state.nodes.is_empty() && state.peers.values().all(|peer| peer.node.is_none()));
     let stale = Command::ReserveINodes { volume, epoch: old.epoch, count: 1 };
     assert!(matches!(state.apply(stale).0, Err(Refusal::StaleEpoch { .. })));
-    let opened = Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000 };
+    let opened = Command::OpenSession { owner: "host".to_owned(), ttl_ms: 1000, origin: None };
     let session = state.apply(opened).0.unwrap().outcome;
     let Outcome::Session(session) = session else { panic!("{session:?}") };
     assert!(session.0 > SECONDS << 20);

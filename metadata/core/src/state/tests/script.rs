@@ -183,7 +183,11 @@ pub(super) fn parse(line: &str) -> Command {
             slow_peers: None,
             reserve_lent_until_ms: None,
         }),
-        "open" => Command::OpenSession { owner: words[1].to_owned(), ttl_ms: number(words[2]) },
+        "open" => Command::OpenSession {
+            owner: words[1].to_owned(),
+            ttl_ms: number(words[2]),
+            origin: None,
+        },
         "close" => Command::CloseSession(SessionId(at(1))),
         "expire" => Command::ExpireSessions((1..words.len()).map(|i| SessionId(at(i))).collect()),
         // lock VOLUME SESSION [WRITER FORMER-EPOCH]

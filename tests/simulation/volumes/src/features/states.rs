@@ -5,12 +5,13 @@
 mod bugs;
 mod faults;
 mod operator;
+mod past;
 mod repair;
 #[cfg(test)]
 mod tests;
 mod trial;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -48,15 +49,20 @@ pub const STATES: Simulation<StateBug> = Simulation {
     isolation: Isolation::Thread,
     expected_events: |_| {
         vec![
+            "a client was frozen",
+            "a client was killed",
             "a client was stalled",
+            "a disk was failing",
             "a log was cut",
             "a map was lost",
             "a repair has fetched data",
             "a repair has left a loss",
+            "all hosts were cut apart",
             "damaged",
             "degraded",
             "full",
             "healthy",
+            "single copies left a failing disk",
             "two hosts could be spared",
             "unavailable",
         ]
@@ -79,6 +85,8 @@ struct Court {
     /// The nodes that are kept full.
     full: RefCell<BTreeSet<usize>>,
     rotten: RefCell<BTreeSet<BlockRef>>,
+    /// Whether a disk has been worn.
+    has_worn: Cell<bool>,
 }
 
 fn simulate(seed: u64, bug: Option<StateBug>, is_verbose: bool) -> Report {
@@ -117,9 +125,10 @@ async fn start(
 ) -> Checked<Rc<Court>> {
     torus_backup::simulate(Some(Rc::new(outside::Access(Outside::new(context)))));
     let site = Site::start(context, 0).await?;
-    let (cluster, (may_lose, subjects, full, rotten)) =
+    let (cluster, (may_lose, subjects, full, rotten, has_worn)) =
         (Arc::clone(&site.cluster), Default::default());
-    let court = Rc::new(Court { site, cluster, chance, bug, may_lose, subjects, full, rotten });
+    let court =
+        Rc::new(Court { site, cluster, chance, bug, may_lose, subjects, full, rotten, has_worn });
     for node in court.cluster.left() {
         spawn_local(Rc::clone(&court).run_workers(node));
     }

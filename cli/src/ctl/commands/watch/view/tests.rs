@@ -124,7 +124,8 @@ fn after_a_compaction_all_there_is_comes_again() {
 #[test]
 fn programs_get_an_object_a_line() {
     let mut view = View::new(&[Kind::Sessions]);
-    let session = Session { id: SessionId(5), owner: "host".to_owned(), ttl_ms: 1000 };
+    let session =
+        Session { id: SessionId(5), owner: "host".to_owned(), ttl_ms: 1000, origin: None };
     let steps = [
         changed(5, Event::SessionOpened(session)),
         Ok(WatchItem::Progress(Revision(6))),

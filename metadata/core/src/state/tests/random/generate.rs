@@ -15,6 +15,7 @@ use crate::model::{
     Step, StoreReport, Table, Task, Tenancy, Token, TokenId, Transaction, Volume, VolumeDefaults,
     VolumeEdit, VolumeFormat, VolumeSetting, Window, WriterId, WriterRequestId, WriterSite,
 };
+use crate::model::{CredentialsId, Faults, SessionOrigin};
 use crate::state::State;
 
 /// The objects and the random values for one command.
@@ -66,6 +67,7 @@ impl<'a> Generator<'a> {
         let former = Some(epoch);
         let key = self.one_in(4).then(|| fixtures::key(1));
         let id = Uuid::from_u128(self.below(3).into());
+        let origin = SessionOrigin { credentials: Some(CredentialsId(id)), is_job: force };
         let now = state.revision.0;
         let now_ms = now * 1000;
         let elapsed_ms = 10_u64.pow(self.random.random_range(3..10));
@@ -87,6 +89,9 @@ impl<'a> Generator<'a> {
                 ClusterSetting::VotersMax(self.random.random_range(1..6)),
             ]),
             K::LendReserve => C::LendReserve(self.maybe(now_ms)),
+            K::RecordFaults => C::RecordFaults(peer, Faults::of_data(now_ms % 11, 1), now_ms),
+            K::ClearFaults => C::ClearFaults(peer),
+            K::ForgetClient => C::ForgetClient(volume),
             K::KeepCopies => C::KeepCopies,
             K::ReportFormerState => C::ReportFormerState(Box::new(state.as_former(name, now_ms))),
             K::SetMaintenance => C::SetMaintenance { host: "127.0.0.1".to_owned(), until_ms: self.maybe(now_ms) },
@@ -105,7 +110,7 @@ impl<'a> Generator<'a> {
             K::AgeTrash => C::AgeTrash { elapsed_ms },
             K::Cool => C::Cool { elapsed_ms },
             K::AgeHistory => C::AgeHistory { elapsed_ms, now },
-            K::OpenSession => C::OpenSession { owner: name, ttl_ms: 1000 },
+            K::OpenSession => C::OpenSession { owner: name, ttl_ms: 1000, origin: self.maybe(origin) },
             K::OpenPeerSession => C::OpenPeerSession { peer, ttl_ms: 1000 },
             K::CloseSession => C::CloseSession(session),
             K::ExpireSessions => C::ExpireSessions(vec![session]),

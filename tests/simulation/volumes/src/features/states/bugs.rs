@@ -35,6 +35,12 @@ pub enum StateBug {
     StallIgnored,
     /// S7: pieces do not count, which is a false alarm.
     PiecesIgnored,
+    /// S8: a copy that was repaired is forgotten.
+    RepairsForgotten,
+    /// S9: nobody misses a client.
+    SilenceIgnored,
+    /// S10: the leader is taken to reach all voters that the observer does.
+    ObserverCounted,
 }
 
 impl PlantedBug for StateBug {
@@ -46,10 +52,13 @@ impl PlantedBug for StateBug {
         Self::FillIgnored,
         Self::StallIgnored,
         Self::PiecesIgnored,
+        Self::RepairsForgotten,
+        Self::SilenceIgnored,
+        Self::ObserverCounted,
     ];
 
     fn name(self) -> &'static str {
-        ["S1", "S2", "S3", "S4", "S5", "S6", "S7"][self as usize]
+        ["S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S10"][self as usize]
     }
 
     fn is_available(self) -> bool {
@@ -119,6 +128,12 @@ impl Senses {
             }
             (Command::ReportStall(.., is_stalled), Some(StateBug::StallIgnored)) => {
                 *is_stalled = false
+            }
+            (Command::RecordFaults(_, faults, _), Some(StateBug::RepairsForgotten)) => {
+                faults.damaged_copies = 0
+            }
+            (Command::OpenSession { origin: Some(it), .. }, Some(StateBug::SilenceIgnored)) => {
+                it.is_job = true
             }
             // No trial would see a false alarm that lasts only a moment.
             (Command::RecordFindings(all), _) if !self.may_lose.load(Ordering::Relaxed) => {

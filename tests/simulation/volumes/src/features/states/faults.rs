@@ -19,7 +19,7 @@ use crate::BLOCK_SIZE;
 use crate::features::{Checked, line, require};
 use crate::node::End;
 
-const DATA_FILE: &str = "/data/block/data-current.blk";
+pub(super) const DATA_FILE: &str = "/data/block/data-current.blk";
 /// The open blocks that fill stores belong to this volume, which never exists. So no peer moves or deletes them.
 const FILLER: u64 = 1000;
 
@@ -27,7 +27,7 @@ impl Court {
     pub(super) async fn inject_fault(&self) -> Checked<String> {
         let up = self.up();
         let node = *self.chance.pick(&up);
-        let fault = match self.chance.within(0..12) {
+        let fault = match self.chance.within(0..16) {
             0..3 if self.hosts().len() > 1 => {
                 self.stop(&self.host_of(node));
                 "a host has stopped"
@@ -36,6 +36,9 @@ impl Court {
             5..8 => self.rot(node).await,
             8 => self.fill(node).await?,
             9 => self.cut_off_client().await?,
+            10 => self.lose_client().await?,
+            11..13 => self.wear_disk(node).await?,
+            13 => self.cut_all_hosts().await?,
             _ => {
                 self.heal().await;
                 "all has returned"

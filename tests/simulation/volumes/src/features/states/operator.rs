@@ -6,7 +6,7 @@
 //! - The disks that were given up with force are destroyed, and those that needed `--lose-data` are kept. Then a
 //!   [`successor`] follows the advice of `status`, and no page may be lost.
 
-mod gate;
+pub(super) mod gate;
 mod successor;
 
 use std::cell::RefCell;

@@ -67,9 +67,9 @@ pub(super) enum Verdict {
     Void,
 }
 
-pub(super) struct Gate<'a> {
-    pub(super) court: &'a Court,
-    pub(super) bug: Option<AdmissionBug>,
+pub(in crate::features::states) struct Gate<'a> {
+    pub(in crate::features::states) court: &'a Court,
+    pub(in crate::features::states) bug: Option<AdmissionBug>,
 }
 
 impl Gate<'_> {
@@ -134,14 +134,19 @@ impl Gate<'_> {
         Ok(Metadata { global, healing, maintenance, ring, former_rings, peers, volumes, ..rest })
     }
 
-    /// What `torusctl status` would report.
-    pub(super) async fn problems(&self) -> Checked<Vec<Problem>> {
+    /// What `torusctl status` would read, with this Raft group.
+    pub(in crate::features::states) async fn overview(&self, group: Group) -> Checked<Overview> {
         let (metadata, program) = (self.metadata().await?, self.court.cluster.client(1));
-        let (group, statuses) = (only_voter(), statuses(&metadata, &program).await);
+        let statuses = statuses(&metadata, &program).await;
         program.kill();
         let peers = status::peers::Peers::new(&metadata, &group, &statuses);
         let store = Some(Store { metadata, peers, ..fixtures::store(&[], &[]) });
-        let mut found = problems(&Overview { group, store, is_old: false, is_silent: false });
+        Ok(Overview { group, store, is_old: false, is_silent: false })
+    }
+
+    /// What it would report.
+    pub(in crate::features::states) async fn problems(&self) -> Checked<Vec<Problem>> {
+        let mut found = problems(&self.overview(only_voter()).await?);
         found.retain(|it| {
             it.code != ProblemCode::NoSpareVoter && !it.message.contains("Raft group")
         });
