@@ -237,6 +237,11 @@ impl DeliveryState {
         self.paused_until_ms = until_ms;
     }
 
+    /// How many alerts the receiver may have open.
+    pub fn alerts(&self) -> usize {
+        self.open.len() + self.loose.len()
+    }
+
     /// A message that only repeats the open problems, if there are any.
     pub fn reminder(&self, pending: &PendingAlerts) -> Option<News> {
         let open: Vec<_> = self.known(pending).into_values().collect();

@@ -101,7 +101,7 @@ impl PendingAlerts {
 }
 
 fn entries(problems: Vec<&Problem>) -> BTreeMap<Key, Entry> {
-    use ProblemCode::{MetadataSilent, NoLeader, NoQuorum, Unreachable};
+    use ProblemCode::{ClientLost, MetadataSilent, NoLeader, NoQuorum, Unreachable};
     let (mut entries, mut counts) = (BTreeMap::<Key, Entry>::new(), BTreeMap::new());
     for problem in problems {
         let code = match problem.code {
@@ -111,8 +111,9 @@ fn entries(problems: Vec<&Problem>) -> BTreeMap<Key, Entry> {
         };
         let count = counts.entry(code).and_modify(|count| *count += 1).or_insert(1);
         let subject = if *count > SUBJECTS_MAX { String::new() } else { problem.subject.clone() };
-        let entry =
-            Entry::new(code.to_string(), subject, problem.severity, problem.message.clone());
+        // The cluster is healthy, but a guest has lost its disk.
+        let severity = if code == ClientLost { Severity::Warning } else { problem.severity };
+        let entry = Entry::new(code.to_string(), subject, severity, problem.message.clone());
         // An entry that stands for several problems grows with each.
         entries
             .entry(entry.key())

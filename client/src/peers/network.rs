@@ -35,7 +35,7 @@ pub async fn paths(cluster: &Cluster) -> Result<Vec<HostPath>, Failure> {
     let group = Group::read(cluster).await?;
     if !group.has_quorum() {
         let peers = cluster.stale().query(Queries::peers).await?;
-        return Ok(paths_of(&peers, &ask_voters(&peers, &group).await));
+        return Ok(paths_of(&peers, &ask_voters(&peers, &group, |_| true).await));
     }
     probed(cluster).await
 }

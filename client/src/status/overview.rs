@@ -82,7 +82,7 @@ impl Overview {
             read = self::read(&cluster.stale()).await.ok();
         }
         if let Some((metadata, .., symptoms)) = read.as_mut().filter(|_| group.is_split()) {
-            *symptoms = ask_voters(&metadata.peers, &group).await;
+            *symptoms = ask_voters(&metadata.peers, &group, |it| it.state.is_running()).await;
         }
         let is_old = cluster.is_stale || is_silent;
         let store = read.map(|(metadata, statuses, backups, receivers, credentials, symptoms)| {

@@ -74,7 +74,11 @@ impl Shared {
             domains.spread(rest, needed) == spread
                 || (may_lose_copies && domains.are_redundant(rest, needed))
         });
-        drop_while_enough(&mut accepted, ring.ring().shunned(&layout), |rest| !rest.is_empty());
+        // Volumes with more copies need the room of the others too.
+        let has_room = |peer: &PeerId| usage(*peer).is_none_or(|it| !it.is_nearly_full());
+        drop_while_enough(&mut accepted, ring.ring().shunned(&layout), |rest| {
+            !rest.is_empty() && rest.iter().all(has_room)
+        });
         if accepted.is_empty() {
             return Err(PoolError::TooFewPeers { found: 0, needed });
         }

@@ -213,6 +213,8 @@ impl<'a> Pass<'a> {
     fn with_targets(&mut self, blocks: Vec<(BlockRef, BlockState)>) -> Option<Vec<Local>> {
         let mut full = self.ring.ring().present();
         let cooling = self.cooling();
+        full.retain(|peer| !Urgency::CanWait.fits(self.context.peers.usage(*peer)));
+        self.finder.nearly_full.clone_from(&full);
         full.retain(|peer| !cooling.fits(self.context.peers.usage(*peer)));
         let known = self.context.view.read();
         let ring = known.revision().and(known.ring.as_ref())?;

@@ -121,11 +121,13 @@ pub(super) struct Finder {
     this_peer: PeerId,
     /// Whether the class of a layout has too few peers or hosts.
     is_short: BTreeMap<Layout, bool>,
+    /// The peers that take no single copies from a failing disk.
+    pub(super) nearly_full: Vec<PeerId>,
 }
 
 impl Finder {
     pub(super) fn new(this_peer: PeerId) -> Self {
-        Self { this_peer, is_short: BTreeMap::new() }
+        Self { this_peer, is_short: BTreeMap::new(), nearly_full: Vec::new() }
     }
 
     /// Finds the targets of a block. `placer` must be the same in all calls, and `volume` from the
@@ -164,7 +166,8 @@ impl Finder {
         }
         let mut peers = placer.targets(block, &layout);
         // A failing disk must not fill the others. No peer counts on its copy, so it may decide that alone.
-        if ring.shunned(&layout).contains(&this_peer) && !peers.iter().copied().all(&has_room) {
+        let lacks_room = peers.iter().any(|peer| self.nearly_full.contains(peer));
+        if lacks_room && ring.shunned(&layout).contains(&this_peer) {
             peers = vec![this_peer];
         }
         let is_cold_place =
@@ -255,7 +258,7 @@ mod tests {
 
     #[test]
     fn a_single_copy_leaves_a_failing_disk_if_another_has_room() {
-        let targets = |failing: &[u128], replication, has_room| {
+        let targets = |failing: &[u128], replication, has_room: bool| {
             let member = |number| RingMember {
                 is_failing: failing.contains(&number).then_some(true),
                 ..RingMember::new(peer(number), 1, String::new())
@@ -264,7 +267,9 @@ mod tests {
                 (RingVersion(1), RingKind::Mod, [1, 2].map(member).into());
             let placer = Placer::new(&Ring { version, kind, replication, members, split: None });
             let disk = Volume::new(volume(1), "disk".to_owned(), 1 << 20, BlockSpec::default());
-            let find = |it| Finder::new(peer(1)).find(&placer, &disk, &block(it), |_| has_room);
+            let mut finder = Finder::new(peer(1));
+            finder.nearly_full.extend((!has_room).then(|| peer(2)));
+            let mut find = |it| finder.find(&placer, &disk, &block(it), |_| true);
             let all = (1..20).flat_map(|it| find(it).peers).map(|it| it.0.as_u128());
             Vec::from_iter(std::collections::BTreeSet::from_iter(all))
         };

@@ -159,6 +159,7 @@ fn a_dead_switch_leaves_no_volume_healthy_and_is_named() {
             "{status}"
         );
         assert_eq!(lab.ctl("network").success().stdout.matches("down").count(), 6);
+        assert_eq!(lab.ctl_on(2, "network").success().stdout.matches("down").count(), 2);
         lab.wire.mend();
     });
 }

@@ -31,12 +31,19 @@ pub(super) async fn run(cluster: &Cluster, command: &NotifyCommand) -> Result<Re
                 NotifyResult::Done { name },
             ))
         }
-        NotifyCommand::Remove { name, missing } => {
-            let report =
-                Report::new(format!("Removed receiver {name}.\n"), NotifyResult::Done { name });
-            missing.accept(notify::remove(cluster, name).await.map(|()| report))
-        }
+        NotifyCommand::Remove { name, missing } => missing.accept(remove(cluster, name).await),
     }
+}
+
+async fn remove(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
+    let alerts = notify::find(cluster, name).await?.value.ledger.alerts();
+    notify::remove(cluster, name).await?;
+    let mut text = format!("Removed receiver {name}.\n");
+    if alerts > 0 {
+        let alerts = torus_client::text::count(alerts, "alert");
+        text += &format!("It may have {alerts} open, which you now have to resolve by hand.\n");
+    }
+    Ok(Report::new(text, NotifyResult::Done { name }))
 }
 
 async fn add(

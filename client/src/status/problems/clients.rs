@@ -1,32 +1,43 @@
-//! Clients that have lost their volumes. The volumes of one client are one problem.
+//! Clients that have lost their volumes. Those of one host are one problem, which so outlasts a crash loop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use torus_metadata::{Disconnect, Volume};
 
 use super::classes::names;
 use super::{Problem, ProblemCode};
 use crate::status::causes::disconnect;
+use crate::text::some_names;
+
+/// The advice names more volumes than these by a pattern.
+const NAMED_MAX: usize = 10;
 
 pub(super) fn of_clients(volumes: &[Volume]) -> impl Iterator<Item = Problem> {
-    let mut clients = BTreeMap::<_, Vec<&Volume>>::new();
+    let mut hosts = BTreeMap::<_, (BTreeSet<&str>, Vec<&Volume>)>::new();
     for (volume, lost) in volumes.iter().filter_map(|it| Some((it, it.lost_client.as_ref()?))) {
-        clients.entry((&lost.owner, lost.cause)).or_default().push(volume);
+        // An owner is like `host (torusblk 77)`.
+        let host = lost.owner.split_once(" (").map_or(&*lost.owner, |(host, _)| host);
+        let (owners, all) = hosts.entry((host, lost.cause)).or_default();
+        owners.insert(&lost.owner);
+        all.push(volume);
     }
-    clients.into_iter().map(|((owner, cause), all)| {
+    hosts.into_iter().map(|((host, cause), (owners, all))| {
         let task = match cause {
             Disconnect::Expired => "check that program, its host and its network",
             Disconnect::Evicted => "stop that program, and start a client where one is needed",
             Disconnect::Revoked => "start that program with new credentials",
             Disconnect::Failed => "see the log of that program",
         };
-        let (noun, first) = (if all.len() == 1 { "volume" } else { "volumes" }, &all[0].name);
+        let affected: Vec<_> = all.iter().map(|it| it.name.as_str()).collect();
         let problem = ProblemCode::ClientLost.problem(format!(
-            "the client of {noun} {} {} ({owner}): {task}; if no client is to return, run 'torusctl \
-             volume forget-client {first}'",
+            "the client of {} {} on {} {}: {task}; if no client is to return, run 'torusctl volume \
+             forget-client {}'",
+            if all.len() == 1 { "volume" } else { "volumes" },
             names(all.iter().copied()),
+            some_names(owners.into_iter()),
             disconnect(cause),
+            if all.len() > NAMED_MAX { "\"*\"".to_owned() } else { affected.join(" ") },
         ));
-        problem.about(owner).with_extent(all.len() as u64).affecting(all.iter().map(|it| &it.name))
+        problem.about(host).with_extent(all.len() as u64).affecting(affected)
     })
 }

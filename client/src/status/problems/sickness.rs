@@ -26,8 +26,8 @@ fn of_faults(store: &Store, row: &Row) -> Option<Problem> {
     let disk = row.disk().map(|disk| format!(" with {disk}")).unwrap_or_default();
     let problem = ProblemCode::DiskFailing.problem(format!(
         "the disk of peer {daemon}{disk} is failing ({} in the last {} days): replace it with 'torusctl \
-         disk replace' on its host; if the cause was a cable or the like, run 'torusctl peer clear-faults \
-         {handle}'",
+         disk replace' on its host, or with 'torusctl peer replace {handle} NEW'; if the cause was a cable or \
+         the like, run 'torusctl peer clear-faults {handle}'",
         faults.line().unwrap_or("no new faults".to_owned()),
         FaultLog::DAYS
     ));
