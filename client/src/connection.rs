@@ -103,3 +103,8 @@ pub fn owner(program: &str) -> String {
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
     format!("{program} on {}, process {}", host.as_deref().unwrap_or("?"), std::process::id())
 }
+
+/// The part of an [`owner`] that stays when the program is restarted.
+pub(crate) fn without_process(owner: &str) -> &str {
+    owner.rsplit_once(", process ").map_or(owner, |(rest, _)| rest)
+}

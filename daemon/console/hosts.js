@@ -47,7 +47,8 @@ const disks = (cluster, name) => ({
     number('Sync', it => it.sync_micros || null, latency),
     number(
       'Faults',
-      it => it.faults.damaged_copies + it.faults.failed_reads + it.faults.sick_hours || (it.faults.is_failing ? 0 : null),
+      it =>
+        it.faults.damaged_copies + it.faults.failed_reads + it.faults.sick_hours || (it.faults.is_failing ? 0 : null),
       (_, { faults }) =>
         withNote(
           faults.is_failing ? badge('warning', 'failing') : 'some',

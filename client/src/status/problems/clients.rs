@@ -6,6 +6,7 @@ use torus_metadata::{Disconnect, Volume};
 
 use super::classes::names;
 use super::{Problem, ProblemCode};
+use crate::connection::without_process;
 use crate::status::causes::disconnect;
 use crate::text::some_names;
 
@@ -15,8 +16,7 @@ const NAMED_MAX: usize = 10;
 pub(super) fn of_clients(volumes: &[Volume]) -> impl Iterator<Item = Problem> {
     let mut hosts = BTreeMap::<_, (BTreeSet<&str>, Vec<&Volume>)>::new();
     for (volume, lost) in volumes.iter().filter_map(|it| Some((it, it.lost_client.as_ref()?))) {
-        // An owner is like `host (torusblk 77)`.
-        let host = lost.owner.split_once(" (").map_or(&*lost.owner, |(host, _)| host);
+        let host = without_process(&lost.owner);
         let (owners, all) = hosts.entry((host, lost.cause)).or_default();
         owners.insert(&lost.owner);
         all.push(volume);
@@ -30,7 +30,7 @@ pub(super) fn of_clients(volumes: &[Volume]) -> impl Iterator<Item = Problem> {
         };
         let affected: Vec<_> = all.iter().map(|it| it.name.as_str()).collect();
         let problem = ProblemCode::ClientLost.problem(format!(
-            "the client of {} {} on {} {}: {task}; if no client is to return, run 'torusctl volume \
+            "the client of {} {} ({}) {}: {task}; if no client is to return, run 'torusctl volume \
              forget-client {}'",
             if all.len() == 1 { "volume" } else { "volumes" },
             names(all.iter().copied()),
@@ -40,4 +40,26 @@ pub(super) fn of_clients(volumes: &[Volume]) -> impl Iterator<Item = Problem> {
         ));
         problem.about(host).with_extent(all.len() as u64).affecting(affected)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_metadata::LostClient;
+
+    use super::*;
+    use crate::fixtures::volume;
+
+    #[test]
+    fn the_clients_of_a_host_are_one_problem() {
+        let lost = |(id, owner): (u64, String)| Volume {
+            lost_client: Some(Box::new(LostClient { owner, cause: Disconnect::Expired })),
+            ..volume(id, &format!("v{id}"), None)
+        };
+        let own = crate::connection::owner("torusblk");
+        let owners = [own.clone(), own + "0", "torusblk on other, process 1".to_owned()];
+        let volumes: Vec<_> = (1..).zip(owners).map(lost).collect();
+        let mut found: Vec<_> = of_clients(&volumes).map(|it| it.volumes).collect();
+        found.sort();
+        assert_eq!(found, [vec!["v1", "v2"], vec!["v3"]]);
+    }
 }
