@@ -1,5 +1,5 @@
 //! The program of `bench/sick`. A client reads and commits 4 KiB at a time, while one host of the lab is sick.
-#![expect(clippy::print_stdout, clippy::expect_used, reason = "a benchmark prints, or panics")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints")]
 #![expect(clippy::disallowed_methods, reason = "the client and the observer keep a pace")]
 
 use std::thread;

@@ -24,7 +24,7 @@ defaults:
 
 env:
   # Pinned, because each new version of clippy has new warnings, and warnings are errors.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
   # A runner is only guaranteed 14 GB of disk. The packaged programs are stripped anyway.
   CARGO_PROFILE_RELEASE_DEBUG: 'false'
 

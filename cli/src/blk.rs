@@ -237,6 +237,5 @@ fn list(json: bool) -> Result<(), Failure> {
         true => "No volume is attached to this host.\n".to_owned(),
         false => table(&["VOLUME", "DEVICE", ">SIZE", "PROCESS", "MOUNTED ON"], cells),
     };
-    Report::new(text, serde_json::to_value(&rows)?).print(json)?;
-    Ok(())
+    Report::new(text, serde_json::to_value(&rows)?).print(json).map(drop)
 }

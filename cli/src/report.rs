@@ -127,7 +127,7 @@ pub(crate) fn table(heading: &[&str], rows: impl IntoIterator<Item = Vec<String>
 /// A table that is wider than `columns` wraps its last column, or becomes a paragraph for each row.
 fn fitted(heading: &[&str], rows: &[Vec<String>], columns: Option<u16>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(heading.iter().map(|h| h.trim_matches('>')));
+    table.load_style(presets::NOTHING).set_header(heading.iter().map(|h| h.trim_matches('>')));
     table.add_rows(rows);
     for (column, heading) in table.column_iter_mut().zip(heading) {
         column.set_padding((0, 2));

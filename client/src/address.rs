@@ -81,7 +81,7 @@ pub fn split(text: &str) -> Option<(&str, Option<u16>)> {
     let Some(colon) = text[after_brackets..].rfind(':') else { return Some((text, None)) };
     let (host, port) = (&text[..after_brackets + colon], &text[after_brackets + colon + 1..]);
     let has_host = after_brackets > 0 || (!host.is_empty() && !host.contains(':'));
-    Some((host, Some(port.parse().ok()?))).filter(|_| has_host)
+    has_host.then_some((host, Some(port.parse().ok()?)))
 }
 
 /// The loopback address that the name in `HOST:PORT` stands for, if it has no other, and does not say so as `localhost` does.

@@ -60,7 +60,7 @@ export const [exactTime, exactSize] = [UNITS_MS, { B: 1, KiB: 2 ** 10, MiB: 2 **
 export function parseTime(text) {
   const [, number, unit] = text.match(/^(\d+) ?(ms|s|m|min|h|hours?|d|days?)$/) ?? [];
   if (!number) throw new Error(`“${text}” is not a time like 30s, 10m, 2h or 7d`);
-  return Number(number) * UNITS_MS[/** @type {keyof UNITS_MS} */ (unit === 'ms' ? unit : unit[0])];
+  return Number(number) * UNITS_MS[/** @type {keyof typeof UNITS_MS} */ (unit === 'ms' ? unit : unit[0])];
 }
 
 /** @param {string} text */

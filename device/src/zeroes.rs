@@ -11,9 +11,9 @@ pub(crate) fn zero_ends(offset: u64, data: &[u8]) -> (usize, usize) {
     if !offset.is_multiple_of(SIZE as u64) || !data.len().is_multiple_of(SIZE) {
         return (0, 0);
     }
-    let is_zero = |page: &&[u8]| **page == ZEROES[..SIZE];
-    let head = SIZE * data.chunks_exact(SIZE).take_while(is_zero).count();
-    let tail = SIZE * data[head..].chunks_exact(SIZE).rev().take_while(is_zero).count();
+    let is_zero = |page: &&[u8; SIZE]| **page == ZEROES[..SIZE];
+    let head = SIZE * data.as_chunks().0.iter().take_while(is_zero).count();
+    let tail = SIZE * data[head..].as_chunks().0.iter().rev().take_while(is_zero).count();
     (head, tail)
 }
 

@@ -29,13 +29,13 @@ pub(crate) struct Budget(AtomicU32);
 
 impl Budget {
     pub(crate) fn count_read(&self) {
-        _ = self.0.fetch_update(Relaxed, Relaxed, |debt| debt.checked_sub(1));
+        _ = self.0.try_update(Relaxed, Relaxed, |debt| debt.checked_sub(1));
     }
 
     pub(crate) fn take_hedge(&self) -> bool {
         let add =
             |debt| Some(debt + READS_PER_HEDGE).filter(|it| *it <= HEDGES_MAX * READS_PER_HEDGE);
-        self.0.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.0.try_update(Relaxed, Relaxed, add).is_ok()
     }
 }
 

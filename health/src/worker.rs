@@ -109,7 +109,7 @@ impl CensusTaker<'_> {
         for (id, name) in due {
             if began.elapsed() > INTERVAL && !run.is_requested() {
                 // After a failure, some peer may no longer answer.
-                return Ok(Some(poll).filter(|_| !found.is_empty()));
+                return Ok((!found.is_empty()).then_some(poll));
             }
             if !self.scheduler.may_begin(id, Instant::now()) {
                 continue;

@@ -56,10 +56,11 @@ pub struct MemoryProbe {
 }
 
 impl MemoryProbe {
+    #[expect(clippy::expect_used, reason = "sysinfo fails only on systems that it does not know")]
     pub fn of_this_process() -> Self {
         let cgroup = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let groups = groups(&cgroup, &mounts::read().unwrap_or_default());
-        Self { host: System::new(), groups }
+        Self { host: System::new().expect("sysinfo knows Linux"), groups }
     }
 
     /// The memory of the host, and of each group that has a limit.

@@ -2,12 +2,6 @@
 //!
 //! Each module covers one topic, and the name of each test says what must hold. The tests link to
 //! no crate of the project. `make test` builds the binaries first.
-#![expect(
-    clippy::panic,
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "tests fail by panicking, in their helpers too"
-)]
 #![expect(clippy::print_stdout, reason = "tests print what they measured")]
 
 mod admission;

@@ -6,7 +6,6 @@
 //! awaited state and the last one seen, followed by the logs of all processes. No process outlives
 //! its test: a [`Cluster`] kills its processes when it is dropped, and the kernel kills them if the
 //! test itself is killed.
-#![expect(clippy::panic, clippy::expect_used, reason = "a harness fails its test by panicking")]
 #![expect(clippy::print_stdout, reason = "a failed test must show its seed")]
 #![expect(clippy::print_stderr, reason = "a failed test must show its logs")]
 

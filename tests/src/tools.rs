@@ -9,7 +9,7 @@ pub fn binary(name: &str) -> PathBuf {
     let folder = env::var_os("TORUS_BIN_DIR").map_or_else(
         || {
             let test = env::current_exe().expect("the test has a path");
-            test.ancestors().nth(2).expect("target/release/deps/test").to_owned()
+            test.ancestors().nth(5).expect("target/release/build/CRATE/HASH/out/test").to_owned()
         },
         PathBuf::from,
     );

@@ -23,7 +23,7 @@ use torus_blockstore::{BlockRef, VolumeId};
 use crate::extent::StoredRun;
 use crate::planted::{InjectedBug, is_planted};
 use crate::position::Position;
-use crate::record::PAGE;
+use crate::record::{PAGE, pages_in};
 
 const PAGE_BYTES: usize = PAGE as usize;
 /// Transfers of at least this many bytes are not cached.
@@ -120,7 +120,7 @@ impl PageCache {
     pub(crate) fn put(&self, run: StoredRun, content: &[u8]) {
         let Some(ring) = self.ring.as_ref().filter(|_| content.len() < LARGE) else { return };
         let mut ring = ring.lock();
-        for (run, content) in run.pages().zip(content.chunks_exact(PAGE_BYTES)) {
+        for (run, content) in run.pages().zip(pages_in(content)) {
             let page = run.page;
             let place = (run.block, run.position);
             ring.put(Entry { page, place, crc: crc32fast::hash(content) }, content);

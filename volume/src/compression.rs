@@ -72,7 +72,7 @@ impl Compressor {
 #[cfg(test)]
 pub(crate) mod tests {
     use rand::rngs::StdRng;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
 
     use super::*;
     use crate::record::PAGE;

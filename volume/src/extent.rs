@@ -231,9 +231,9 @@ impl Leaf {
     /// Decodes what [`encode`](Self::encode) wrote; `None` if the bytes are not a valid leaf.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut extents = Vec::with_capacity(bytes.len() / EXTENT_LEN);
-        let mut chunks = bytes.chunks_exact(EXTENT_LEN);
+        let (chunks, rest) = bytes.as_chunks::<EXTENT_LEN>();
         let mut free_from = 0;
-        for chunk in &mut chunks {
+        for chunk in chunks {
             let half = |at: usize| u16::from_le_bytes([chunk[at], chunk[at + 1]]);
             let start = half(0);
             let count = half(2);
@@ -249,7 +249,7 @@ impl Leaf {
             }
             extents.push(Extent { start, count, location: Location { block, position } });
         }
-        if !chunks.remainder().is_empty() {
+        if !rest.is_empty() {
             return None;
         }
         Some(if extents.len() > DENSE { dense(&extents) } else { Self::Sparse(extents) })

@@ -22,7 +22,9 @@ use torus_blockstore::BlockRef;
 use torus_metadata_core::ProtectedKey;
 
 use crate::overlay::Batch;
-use crate::record::{ExtentKind, Header, PAGE, Place, StoredPage, Tag, origin_in};
+use crate::record::{
+    ExtentKind, Header, PAGE, Place, StoredPage, Tag, origin_in, pages_in, pages_in_mut,
+};
 
 const KEY_BYTES: usize = 32;
 
@@ -150,8 +152,8 @@ impl VolumeKey {
         let extents = batch.extents.iter().filter(|extent| extent.kind == ExtentKind::Data);
         for (extent, data) in extents.zip(&mut batch.data) {
             let mut encrypted = BytesMut::zeroed(data.len());
-            let pages = data.chunks_exact(PAGE as usize);
-            let pages = pages.zip(encrypted.chunks_exact_mut(PAGE as usize));
+            let pages = pages_in(data);
+            let pages = pages.zip(pages_in_mut(&mut encrypted));
             for (page, (from, to)) in (extent.page..).zip(pages) {
                 let (nonce, context) = context(place.block, place.sequence, tags.len(), page);
                 let mut tag = Tag::default();
@@ -217,7 +219,7 @@ impl VolumeKey {
         from: &[u8],
         to: &mut [u8],
     ) -> Option<()> {
-        let pages = from.chunks_exact(PAGE as usize).zip(to.chunks_exact_mut(PAGE as usize));
+        let pages = pages_in(from).zip(pages_in_mut(to));
         for (number, (from, to)) in pages.enumerate() {
             let (block, sequence, index, tag) = header.origin(index + number)?;
             let (nonce, context) = context(block, sequence, index, first + number as u64);

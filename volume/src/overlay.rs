@@ -10,7 +10,7 @@ use bytes::Bytes;
 pub(crate) use self::frames::{Room, Untried};
 use crate::compression::Compressor;
 use crate::record::{
-    ExtentKind, FRAME_PAGES, Frame, MAX_EXTENTS, MAX_PAGES, PAGE, RecordExtent, Stamp,
+    ExtentKind, FRAME_PAGES, Frame, MAX_EXTENTS, MAX_PAGES, PAGE, RecordExtent, Stamp, pages_in,
 };
 
 /// From this size on, computing the checksums takes longer than passing the work to another thread.
@@ -57,7 +57,7 @@ impl From<Bytes> for WriteData {
 
 /// The CRC of each page of `data`.
 pub(crate) fn page_crcs(data: &[u8]) -> impl Iterator<Item = u32> {
-    data.chunks_exact(PAGE as usize).map(crc32fast::hash)
+    pages_in(data).map(crc32fast::hash)
 }
 
 /// One accepted write or zeroing of whole pages.

@@ -52,6 +52,15 @@ use crate::planted::{InjectedBug, is_planted};
 
 /// Bytes in a page, the unit of the map.
 pub const PAGE: u32 = 4096;
+
+/// The whole pages in `bytes`.
+pub(crate) fn pages_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.as_chunks::<{ PAGE as usize }>().0.iter().map(|page| &page[..])
+}
+
+pub(crate) fn pages_in_mut(bytes: &mut [u8]) -> impl Iterator<Item = &mut [u8]> {
+    bytes.as_chunks_mut::<{ PAGE as usize }>().0.iter_mut().map(|page| &mut page[..])
+}
 /// Alignment of records in bytes: the sector size of common disks.
 pub(crate) const UNIT: u32 = 512;
 /// The most pages in a record: as many as fit into a block of 512 KiB.
@@ -325,7 +334,9 @@ pub(crate) fn decode_header(
     let extents_end = FIXED + extents * EXTENT;
     let crcs_end = FIXED + extents * EXTENT + pages * 4;
     let extents = bytes[FIXED..extents_end]
-        .chunks_exact(EXTENT)
+        .as_chunks()
+        .0
+        .iter()
         .map(decode_extent)
         .collect::<Result<Vec<_>, _>>()?;
     let stored: u64 = extents
@@ -337,7 +348,7 @@ pub(crate) fn decode_header(
         return Err(RecordError::Malformed);
     }
     let page_crcs =
-        bytes[extents_end..crcs_end].chunks_exact(4).map(|crc| u32_at(crc, 0)).collect();
+        bytes[extents_end..crcs_end].as_chunks::<4>().0.iter().map(|crc| u32_at(crc, 0)).collect();
     let tags = bytes[crcs_end..].as_chunks().0[..tags].to_vec();
     let frame = (version == VERSION_COMPRESSED).then(|| decode_frame(bytes, &extents, pages));
     let frame = frame.map(|it| it.ok_or(RecordError::Malformed)).transpose()?;
@@ -419,8 +430,7 @@ impl Header {
     /// Whether `pages`, from number `first` in the record on, match their CRCs.
     pub(crate) fn are_intact(&self, first: usize, pages: &[u8]) -> bool {
         let is_intact = |(page, index)| self.page_crcs.get(index) == Some(&crc32fast::hash(page));
-        is_planted(InjectedBug::PageCrc)
-            || pages.chunks_exact(PAGE as usize).zip(first..).all(is_intact)
+        is_planted(InjectedBug::PageCrc) || pages_in(pages).zip(first..).all(is_intact)
     }
 }
 
@@ -431,7 +441,7 @@ pub(crate) fn origin_in(envelope: &Envelope) -> Option<(BlockRef, u64, usize, Ta
     Some((block, sequence, envelope[31].into(), *envelope.last_chunk()?))
 }
 
-fn decode_extent(bytes: &[u8]) -> Result<RecordExtent, RecordError> {
+fn decode_extent(bytes: &[u8; EXTENT]) -> Result<RecordExtent, RecordError> {
     let kind = match u32_at(bytes, 12) {
         0 => ExtentKind::Data,
         1 => ExtentKind::Zero,

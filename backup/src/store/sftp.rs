@@ -13,7 +13,7 @@ use reqwest::Url;
 use russh_sftp::client::RawSftpSession;
 use russh_sftp::client::error::Error;
 use russh_sftp::extensions::HardlinkExtension;
-use russh_sftp::protocol::{FileAttributes, OpenFlags, Packet, StatusCode};
+use russh_sftp::protocol::{FileAttributes, OpenFlags, Packet, SftpHandle, StatusCode};
 
 use super::backend::{Backend, PART, parent};
 use super::object::SIZE_MAX;
@@ -32,22 +32,21 @@ pub(super) struct Sftp {
 /// An open file or folder. It is closed when this is dropped, as the session may last for ever.
 struct Opened {
     session: Arc<RawSftpSession>,
-    /// Empty once it is closed.
-    handle: String,
+    handle: SftpHandle,
+    is_closed: bool,
 }
 
 impl Opened {
     async fn close(mut self) -> Result<(), Error> {
-        self.session.close(std::mem::take(&mut self.handle)).await.map(drop)
+        self.is_closed = true;
+        self.session.close(&self.handle).await.map(drop)
     }
 }
 
 impl Drop for Opened {
     fn drop(&mut self) {
-        if let (false, Ok(runtime)) =
-            (self.handle.is_empty(), tokio::runtime::Handle::try_current())
-        {
-            let (session, handle) = (Arc::clone(&self.session), std::mem::take(&mut self.handle));
+        if let (false, Ok(runtime)) = (self.is_closed, tokio::runtime::Handle::try_current()) {
+            let (session, handle) = (Arc::clone(&self.session), self.handle.clone());
             runtime.spawn(async move { session.close(handle).await });
         }
     }
@@ -91,8 +90,8 @@ impl Sftp {
         Ok(format!("{}/{}", self.root, Path::parse(name)?))
     }
 
-    fn opened(&self, handle: String) -> Opened {
-        Opened { session: Arc::clone(&self.shared.session.sftp), handle }
+    fn opened(&self, handle: SftpHandle) -> Opened {
+        Opened { session: Arc::clone(&self.shared.session.sftp), handle, is_closed: false }
     }
 
     async fn open(&self, path: &str, flags: OpenFlags) -> Result<Opened, Error> {

@@ -193,7 +193,7 @@ fn read_cells(files: &Files, slot: SlotIndex, size: u32) -> Option<Vec<(SlotInde
         warn!(slot = slot.0, %error, "cannot read which blocks share a slot");
         return None;
     }
-    let entries = directory.chunks_exact(cells::ENTRY_LEN).skip(1);
+    let entries = directory.as_chunks::<{ cells::ENTRY_LEN }>().0.iter().skip(1);
     let found = slot.cells(size, block_size).zip(entries).map(|(cell, entry)| {
         match classify(cell, &array(entry, 0), &array(entry, BlockRef::LEN), size) {
             found @ (Found::Free | Found::Sealed(..)) => (cell, found),

@@ -77,8 +77,8 @@ pub async fn describe(
                 snapshot: snapshot.map(|it| it.name.clone()),
                 offset: span.start,
                 length: span.end - span.start,
-                lost: Some(range.bytes)
-                    .filter(|_| !part.is_map_lost || Some(range) != part.ranges.last()),
+                lost: (!part.is_map_lost || Some(range) != part.ranges.last())
+                    .then_some(range.bytes),
                 backup: newest
                     .map(|(owner, _, last, _)| format!("{}@{}", owner.name, last.point.name)),
                 store: newest.map(|(.., store)| (*store).clone()),

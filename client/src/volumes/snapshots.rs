@@ -66,7 +66,7 @@ fn unique_ms() -> u64 {
     let now = now_ms();
     // Far ahead, it is from a clock that has been corrected.
     let choose = |next| if (now..now + 1000).contains(&next) { next } else { now };
-    NEXT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(choose(next) + 1))
+    NEXT.try_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(choose(next) + 1))
         .map_or(now, choose)
 }
 

@@ -189,7 +189,7 @@ impl InfoRequest {
         if data.len() != 2 * usize::from(count) {
             return Err(Malformed);
         }
-        let wanted = data.chunks_exact(2).map(|mut item| item.get_u16()).collect();
+        let wanted = data.as_chunks().0.iter().map(|item| u16::from_be_bytes(*item)).collect();
         Ok(Self { name, wanted })
     }
 

@@ -1,7 +1,7 @@
 // The sidecars of the driver, at the versions of the chart, and Kubernetes' storage tests. The tests build them, as they load no images.
 module torus/tests/sidecars
 
-go 1.26.0
+go 1.27
 
 tool (
 	github.com/kubernetes-csi/external-provisioner/v6/cmd/csi-provisioner

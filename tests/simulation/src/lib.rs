@@ -3,7 +3,6 @@
 //!
 //! They are separate programs, because the one of the metadata group replaces the clock and the
 //! randomness of its whole process.
-#![expect(clippy::expect_used, reason = "a test fails by panicking")]
 #![expect(clippy::print_stdout, reason = "it prints events and results")]
 
 mod batch;

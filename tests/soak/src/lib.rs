@@ -10,7 +10,6 @@
 //!
 //! The seed determines the faults and their targets. The effects depend on timing, so the same seed
 //! does not repeat a run exactly.
-#![expect(clippy::expect_used, reason = "a test fails by panicking")]
 
 mod clients;
 mod group;

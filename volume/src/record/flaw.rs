@@ -3,7 +3,7 @@
 use torus_blockstore::field::{u16_at, u32_at};
 use torus_blockstore::{BlockRef, Epoch};
 
-use super::{CRC, FIXED, PAGE, UNIT, decode_header, header_crc, resembles_record};
+use super::{CRC, FIXED, UNIT, decode_header, header_crc, pages_in, resembles_record};
 
 /// The offset of the header's size.
 const UNITS: usize = 6;
@@ -19,7 +19,7 @@ pub(crate) fn has_one_wrong_byte(bytes: &[u8], block: BlockRef, epoch: Epoch, of
     let Ok(header) = decode_header(bytes, block, offset) else {
         return is_header_one_byte_off(bytes, block, offset);
     };
-    let pages = bytes[header.length as usize..].chunks_exact(PAGE as usize);
+    let pages = pages_in(&bytes[header.length as usize..]);
     let mut wrong = pages
         .zip(&header.page_crcs)
         .map(|(page, crc)| (page, crc32fast::hash(page) ^ crc))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use torus_blockstore::{
     Append, BlockKind, BlockPool, BlockRef, BlockState, ByteRange, Epoch, PeerId, Placement,

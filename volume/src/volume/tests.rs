@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::runtime::Runtime;
 use torus_blockstore::{BlockKind, BlockRef, BlockSpec};
 use torus_metadata::TempService;
@@ -216,10 +216,15 @@ fn pattern(value: u64, sectors: u64) -> Bytes {
 async fn read_all(volume: &Volume) -> Vec<u64> {
     let bytes = volume.read(0, (SECTORS * SECTOR) as u32).await.unwrap().concat();
     bytes
-        .chunks_exact(SECTOR as usize)
+        .as_chunks::<{ SECTOR as usize }>()
+        .0
+        .iter()
         .map(|sector| {
             let value = u64::from_le_bytes(sector[..8].try_into().unwrap());
-            assert!(sector.chunks_exact(8).all(|word| word == value.to_le_bytes()), "torn sector");
+            assert!(
+                sector.as_chunks().0.iter().all(|word| *word == value.to_le_bytes()),
+                "torn sector"
+            );
             value
         })
         .collect()

@@ -88,7 +88,7 @@ async fn child() {
     let Some(dir) = std::env::var_os(CHILD_DIR) else { return };
     let mut log = open(Path::new(&dir)).unwrap();
     let mut model = Model::default();
-    for step in 1.. {
+    for step in 1..u64::MAX {
         for operation in model.operations(step) {
             match operation {
                 Operation::Vote(term) => log.save_vote(&Vote::new(term, 1)).await.unwrap(),

@@ -49,7 +49,6 @@ impl Upgrade {
 }
 
 /// Keeps sending an upgraded member a command that the old ones do not know, so that one arrives right after each election.
-#[expect(clippy::expect_used, reason = "the ID is a constant")]
 pub(crate) async fn offer_new_commands(world: Arc<World>, member: Arc<dyn MetadataService>) {
     let Some(old) = world.swarm.upgrades_from else { return };
     let command = Command::MarkUnswept(VolumeId::new(1 << 20).expect("an unused ID"));

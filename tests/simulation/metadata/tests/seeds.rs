@@ -1,5 +1,4 @@
 //! A short run of the simulation of the metadata group, and a check that runs are reproducible.
-#![expect(clippy::expect_used, reason = "tests fail by panicking, in their helpers too")]
 
 use std::process::{Command, Output};
 

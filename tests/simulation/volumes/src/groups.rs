@@ -37,7 +37,7 @@ struct Member {
 /// Takes group snapshots until it is dropped.
 pub(crate) async fn take(cluster: Arc<Cluster>) {
     let chance = Chance::new(cluster.context.seed, "groups");
-    for number in 0.. {
+    for number in 0..u32::MAX {
         sleep(chance.millis(200..3000)).await;
         let volumes = cluster.tracked();
         let (one, other) = (chance.pick(&volumes), chance.pick(&volumes));

@@ -14,7 +14,6 @@
 //!
 //! Some seeds fill a small cluster instead ([`full`]). A second program runs backups, mirrors and the other
 //! [`features`] on two such clusters.
-#![expect(clippy::expect_used, reason = "a test fails by panicking")]
 #![expect(clippy::print_stdout, reason = "a single run prints its events")]
 
 mod buggy_pool;

@@ -511,8 +511,7 @@ impl Generation {
         let mut wrong = (0..state.len()).filter(|&sector| differs(&state, sector)).count();
         let mut kept = (wrong == 0).then_some(self.flushed);
         let mut least = (wrong, self.flushed, first_wrong(&state, found));
-        for count in self.flushed..self.effects.len() {
-            let effect = self.effects[count];
+        for (count, &effect) in self.effects.iter().enumerate().skip(self.flushed) {
             let sectors = index(effect.first)..index(effect.end);
             wrong -= sectors.clone().filter(|&sector| differs(&state, sector)).count();
             apply(&mut state, &effect);

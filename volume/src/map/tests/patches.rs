@@ -76,7 +76,7 @@ proptest! {
 
 #[test]
 fn checkpoints_of_a_scattered_map_cost_a_fraction_of_the_data() {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     const SIZE: u64 = 2 * BRANCH_PAGES;
     let (mut map, mut streams, mut written) = (map(), Streams::default(), 0);
     let (mut random, mut location) = (rand::rngs::StdRng::seed_from_u64(1), block(&mut map, 0));

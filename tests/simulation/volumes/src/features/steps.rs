@@ -109,7 +109,7 @@ impl Tenant<'_> {
         // The front end drops the requests of a closed connection.
         let is_completed =
             self.world.context.feature_bug.get() == Some(&FeatureBug::DeadClientWrites);
-        let write = Some(write).filter(|_| waits && is_completed);
+        let write = (waits && is_completed).then_some(write);
         // If it has reached the volume, it comes before the next handover.
         sleep(Duration::from_secs(1)).await;
         self.write(1 - host, at..at + 1).await?;

@@ -1,6 +1,6 @@
 //! Random commands of every kind. They name objects of the state, so that many of them succeed.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use torus_blockstore::{BlockIndex, Epoch, INodeIndex, PeerId, VolumeId};
