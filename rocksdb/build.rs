@@ -32,6 +32,7 @@ fn main() -> io::Result<()> {
         return Ok(());
     }
     compile(&sources, &out)?;
+    add_standard_library(&out)?;
     fs::write(made_by, recipe)
 }
 
@@ -73,6 +74,23 @@ fn compile(sources: &Path, out: &Path) -> io::Result<()> {
     build.cpp(true).std("c++20").flag("-include").flag("cstdint").warnings(false);
     // librocksdb-sys tells the linker to take it.
     build.cargo_metadata(false).compile("rocksdb");
+    Ok(())
+}
+
+/// Has the C++ library linked statically: that of the compiler may be newer than that of the hosts. The linker looks
+/// in `out` first, and takes an archive if a folder has no shared library (ld(1), `-l`).
+fn add_standard_library(out: &Path) -> io::Result<()> {
+    const NAME: &str = "libstdc++.a";
+    let mut compiler = cc::Build::new().cpp(true).get_compiler().to_command();
+    let found = compiler.arg(format!("-print-file-name={NAME}")).output()?.stdout;
+    let found = PathBuf::from(String::from_utf8_lossy(&found).trim());
+    if found.is_absolute() {
+        fs::copy(found, out.join(NAME))?;
+    } else {
+        println!(
+            "cargo:warning=there is no {NAME}, so the programs need this compiler's libstdc++.so"
+        );
+    }
     Ok(())
 }
 

@@ -45,15 +45,19 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v6
         with:
-          go-version: stable
+          go-version: '1.27'
           cache: false
+      - uses: actions/setup-python@v6
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       # As root, because the tests mount file systems and create networks. Not strict on arm64, which has no User-Mode Linux.
       - run: >-
-          sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$HOME/micromamba-bin"
+          sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$HOME/micromamba-bin" CC=gcc-14
           CARGO_TARGET_DIR=/var/tmp/torus-target TORUS_CI_STRICT=${{ runner.arch == 'X64' && '1' || '' }} .ci/run
 
   # Each target of the release check gets a machine, because together they take longer than a job may. A tag needs only the upgrade.
@@ -88,8 +92,12 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v6
         with:
-          go-version: stable
+          go-version: '1.27'
           cache: false
+      - uses: actions/setup-python@v6
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -97,7 +105,7 @@ jobs:
       # Some tests install a Debian system.
       - run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring
       - run: >-
-          sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$HOME/micromamba-bin"
+          sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$HOME/micromamba-bin" CC=gcc-14
           CARGO_TARGET_DIR=/var/tmp/torus-target make release-check FULL=1 ONLY=${{ matrix.target }}
       - if: failure()
         run: cat /var/tmp/torus-target/tiers/release/*.log

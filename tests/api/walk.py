@@ -3,7 +3,6 @@
 import sys
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from torus import AuthenticatedClient, models
 from torus.api.backups import create_backup, delete_backup, list_backups, restore_backup, verify_backup
@@ -37,17 +36,16 @@ from torus.api.volumes import (
     set_volume,
 )
 
-T = TypeVar("T")
 MIB = 1 << 20
 client = AuthenticatedClient(sys.argv[1], sys.argv[2], raise_on_unexpected_status=True)
 
 
-def expect(kind: type[T], answer: object) -> T:
+def expect[T](kind: type[T], answer: object) -> T:
     assert isinstance(answer, kind), answer
     return answer
 
 
-def wait_for(what: str, seconds: int, find: Callable[[], T]) -> T:
+def wait_for[T](what: str, seconds: int, find: Callable[[], T]) -> T:
     deadline = time.monotonic() + seconds
     while not (found := find()):
         assert time.monotonic() < deadline, f"waited in vain for {what}"
