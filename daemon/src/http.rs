@@ -1,24 +1,20 @@
 //! The HTTP port of a daemon. With a certificate, it takes both TLS and plain text, which Prometheus may still use.
 
+mod connections;
 mod files;
 mod guards;
 mod routes;
+mod server;
+mod visitor;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
-use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use torus_api::{Backend, Secure};
@@ -26,10 +22,10 @@ use torus_client::Failure;
 use torus_client::address::{Address, loopback_behind, warn_of_loopback};
 use torus_client::certificates::{Certificates, File};
 use torus_client::users::console::{Link, Tunnel};
-use torus_dial::{Socket, WebTls};
+use torus_dial::WebTls;
 use torus_metadata::{Member, MetadataService, host_of};
 
-use self::guards::Visitor;
+use self::server::Server;
 use crate::access::Access;
 use crate::monitor::Monitor;
 use crate::options::HttpOptions;
@@ -37,15 +33,11 @@ use crate::{listen, port};
 
 /// Below the range that the kernel uses for outgoing connections.
 const DEFAULT_PORT: u16 = 4080;
-/// Further ones wait, so that they leave file descriptors to the store.
-const CONNECTIONS_MAX: usize = 256;
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP method starts with it.
-const HANDSHAKE: u8 = 22;
 
 pub(crate) struct Port {
     listener: TcpListener,
     tls: Option<WebTls>,
+    proxies: Vec<IpAddr>,
     /// As the operator has written it.
     host: String,
     pub(crate) url: String,
@@ -80,7 +72,8 @@ impl HttpOptions {
             listener.local_addr()?
         );
         let host = self.http_address.as_ref().map_or("", |it| host_of(it.as_str())).to_owned();
-        Ok(Some(Port { listener, tls, host, url }))
+        let proxies = self.trusted_proxy.iter().map(IpAddr::to_canonical).collect();
+        Ok(Some(Port { listener, tls, proxies, host, url }))
     }
 }
 
@@ -152,53 +145,12 @@ pub(crate) fn api(
 
 /// Serves until `stop`. `access`: `None` in an insecure cluster.
 pub(crate) async fn serve(
-    Port { listener, tls, url, .. }: Port,
+    Port { listener, tls, proxies, url, .. }: Port,
     monitor: Arc<Monitor>,
     api: Router,
     access: Option<Arc<Access>>,
     stop: CancellationToken,
 ) {
     tracing::info!(%url, "serving the page, /metrics and /healthz");
-    let (routes, places) =
-        (routes::all(monitor, api, access), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-    let accept = || async { (Arc::clone(&places).acquire_owned().await, listener.accept().await) };
-    while let Some((place, accepted)) = stop.run_until_cancelled(accept()).await {
-        match accepted {
-            Ok((stream, _)) => {
-                let serving = connection(stream, tls.clone(), routes.clone());
-                tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-                    if let Err(error) = serving.await {
-                        tracing::debug!(%error, "an HTTP connection failed");
-                    }
-                    drop(place);
-                }));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept an HTTP connection");
-                sleep(Duration::from_secs(1)).await;
-            }
-        }
-    }
-}
-
-async fn connection(stream: TcpStream, tls: Option<WebTls>, routes: Router) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let (address, mut first) = (stream.peer_addr()?.ip().to_canonical(), [0]);
-    timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await??;
-    let tls = tls.filter(|_| first == [HANDSHAKE]);
-    let stream: Box<dyn Socket> = match &tls {
-        Some(tls) => timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??,
-        None => Box::new(stream),
-    };
-    let (routes, visitor) =
-        (TowerToHyperService::new(routes), Visitor { address, has_tls: tls.is_some() });
-    let service = service_fn(move |mut request| {
-        request.extensions_mut().insert(visitor);
-        routes.call(request)
-    });
-    // With a timer, hyper closes a connection that sends no request for 30 s (`header_read_timeout`).
-    let serving = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .serve_connection(TokioIo::new(stream), service);
-    serving.await.map_err(io::Error::other)
+    Server::new(routes::all(monitor, api, access), tls, proxies).run(listener, stop).await;
 }

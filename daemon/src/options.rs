@@ -1,5 +1,6 @@
 //! The settings of a daemon. They are the options of `torusd` and the keys of its configuration file.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -104,6 +105,9 @@ pub struct HttpOptions {
     /// Let other hosts use the console and the API, with TLS and 'torusctl login'. DIR has server-cert.pem and server-key.pem.
     #[arg(long, value_name = "DIR", env = "TORUS_HTTP_TLS")]
     pub http_tls: Option<PathBuf>,
+    /// The addresses from which a reverse proxy connects. Then nobody sees the console without a login, and the audit trail has the addresses that the proxy names.
+    #[arg(long, value_name = "IP", env = "TORUS_TRUSTED_PROXY", value_delimiter = ',')]
+    pub trusted_proxy: Vec<IpAddr>,
     /// Serve nothing over HTTP.
     #[arg(long, env = "TORUS_NO_HTTP", value_parser = clap::builder::BoolishValueParser::new())]
     pub no_http: bool,

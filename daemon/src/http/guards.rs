@@ -3,25 +3,24 @@
 //! A login counts only in the header `Authorization`, and no response allows another origin. So another site cannot make a
 //! browser send one (the Fetch standard, "CORS protocol").
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::header::{
-    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HOST, WWW_AUTHENTICATE,
+    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY,  WWW_AUTHENTICATE,
 };
 use axum::http::{HeaderName, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use torus_api::refusal;
 use torus_client::Code;
-use torus_client::address::Address;
 use torus_client::clock::now_ms;
 use torus_dial::{Caller, User};
 use torus_metadata::Privilege;
 use uuid::Uuid;
 
+use super::visitor::{Path, Visitor};
 use crate::access::Access;
 use crate::login::Login;
 
@@ -30,21 +29,6 @@ const NEEDS_TLS: &str = "Other hosts need TLS and a login for this page: start t
 const NO_LOGINS: &str = "An insecure cluster has no logins, so only its own hosts see this page: use a tunnel, \
     like 'ssh -L 4080:127.0.0.1:4080 HOST'.\n";
 const BEARER: [(HeaderName, &str); 1] = [(WWW_AUTHENTICATE, "Bearer")];
-
-/// The other end of a connection.
-#[derive(Clone, Copy)]
-pub(super) struct Visitor {
-    pub(super) address: IpAddr,
-    pub(super) has_tls: bool,
-}
-
-impl Visitor {
-    /// Another site can point its own name at 127.0.0.1, but a browser then sends that name (DNS rebinding).
-    fn is_local(self, request: &Request) -> bool {
-        self.address.is_loopback()
-            && header(request, HOST).parse().is_ok_and(|host: Address| host.is_loopback())
-    }
-}
 
 pub(super) async fn of_page(
     State(access): State<Option<Arc<Access>>>,
@@ -57,9 +41,9 @@ pub(super) async fn of_page(
             .is_some_and(|(id, user)| access.users.check(id, &user, Privilege::Viewer).is_ok())
     };
     match access {
-        _ if visitor.is_local(&request) => {}
+        _ if visitor.path == Path::Local => {}
         None => return (StatusCode::FORBIDDEN, NO_LOGINS).into_response(),
-        Some(_) if !visitor.has_tls => return (StatusCode::FORBIDDEN, NEEDS_TLS).into_response(),
+        Some(_) if visitor.path == Path::Exposed => return (StatusCode::FORBIDDEN, NEEDS_TLS).into_response(),
         Some(access) if request.uri().path().ends_with(".json") && !may_look(&access, &request) => {
             let text = "Log in with the password that 'torusctl login' prints.\n";
             return (StatusCode::UNAUTHORIZED, BEARER, text).into_response();
@@ -77,17 +61,16 @@ pub(super) async fn of_api(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let (is_local, forbidden) =
-        (visitor.is_local(&request), |why| refusal(StatusCode::FORBIDDEN, Code::Forbidden, why));
+    let forbidden = |why| refusal(StatusCode::FORBIDDEN, Code::Forbidden, why);
     let user = match access.map(|access| user_of(&access, &request)) {
-        None if is_local && request.method().is_safe() => None,
+        None if visitor.path == Path::Local && request.method().is_safe() => None,
         None => {
             return forbidden(
                 "an insecure cluster has no credentials, so its API only reads, and only on its \
                  own hosts",
             );
         }
-        Some(_) if !is_local && !visitor.has_tls => {
+        Some(_) if visitor.path == Path::Exposed => {
             return forbidden(
                 "other hosts need TLS: start torusd with --http-tls DIR, and use https://",
             );
