@@ -19,6 +19,9 @@ pub trait Credentials: Send + Sync {
     /// The user of credentials that are valid.
     fn owner(&self, id: Uuid) -> Option<User>;
 
+    /// Counts a request that the role of the caller does not allow. A change also goes to the audit trail.
+    fn note_refusal(&self, _caller: &Caller, _change: Option<&str>) {}
+
     /// The file of credentials that the metadata has, and a token that is valid for this long.
     fn sign(&self, id: Uuid, valid_ms: u64) -> BoxFuture<'_, Result<(String, String), Failure>>;
 }

@@ -19,6 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_util::task::LocalPoolHandle;
+use torus_base::Foreign;
 use torus_client::cluster::wait_for;
 use torus_client::{Code, Failure};
 use torus_dial::{Caller, fingerprint_of};
@@ -128,7 +129,12 @@ impl Server {
         let media_type = header(&head, CONTENT_TYPE.as_str()).to_ascii_lowercase();
         let is_merge_patch = media_type.starts_with(MERGE_PATCH);
         let call = Rc::new(Call { is_merge_patch, ..self.backend.call(caller) });
-        call.require(operation.route.needs)?;
+        call.require(operation.route.needs).inspect_err(|_| {
+            let change = operation
+                .is_change()
+                .then(|| format!("{} {}", head.method, Foreign::new(head.uri.path())));
+            call.credentials.iter().for_each(|it| it.note_refusal(&call.caller, change.as_deref()));
+        })?;
         let work = (operation.prepare)(Rc::clone(&call), &input)?;
         let work = async move { in_own_words(work.await, operation) };
         if !operation.is_change() {

@@ -41,7 +41,7 @@ pub use jobs::JOBS_WORKER;
 pub use manifest::{Description, Manifest};
 pub use mirror::{Mirror, Role};
 pub use offline::{BackupReader, OfflineStore};
-pub use orders::{Answer, BackupRequest, Choice, Proposal};
+pub use orders::{Answer, BackupRequest, Choice, Intent, Proposal};
 pub use records::{LastBackup, Lock, Plan, PlanKind, Point, Secret, Series, StoreSettings};
 pub use runner::JobRunner;
 pub use schedule::{Schedule, ScheduleError};

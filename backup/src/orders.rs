@@ -8,6 +8,7 @@ mod imports;
 mod repair;
 mod schedules;
 mod stores;
+mod traffic;
 mod verify;
 
 use std::collections::BTreeSet;
@@ -16,7 +17,9 @@ use futures::future::LocalBoxFuture;
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, VolumeId};
 use torus_metadata_core::Privilege;
+use torus_volume::Timeline;
 
+pub use self::describe::Intent;
 use self::schedules::Setting;
 use crate::error::Result;
 use crate::source::Image;
@@ -237,6 +240,9 @@ pub enum BackupRequest {
     /// Like `List`, and says what deleting each backup would free. Needs level 10.
     #[n(25)]
     Measure(#[n(0)] Choice),
+    /// The [traffic](torus_volume::traffic) of a volume between these seconds, for a user who may not read its log. Needs level 11.
+    #[n(26)]
+    Traffic(#[n(0)] VolumeId, #[n(1)] Vec<u64>),
 }
 
 /// The schedules of a storage class. An empty one exempts the volume from the defaults.
@@ -277,6 +283,8 @@ pub struct Answer {
     /// The kind of the error, as `docs/reference/errors.md` names it. Version 0.1 sends none.
     #[n(7)]
     pub error_code: Option<String>,
+    #[n(8)]
+    pub timeline: Option<Timeline>,
 }
 
 impl BackupRequest {
@@ -291,7 +299,9 @@ impl BackupRequest {
     /// Operators may give no order that deletes data, or decides where daemons connect to. A schedule deletes too.
     pub fn needs(&self) -> Privilege {
         match self {
-            Self::List(_) | Self::Measure(_) | Self::PlanRestore { .. } => Privilege::Viewer,
+            Self::List(_) | Self::Measure(_) | Self::PlanRestore { .. } | Self::Traffic(..) => {
+                Privilege::Viewer
+            }
             Self::BackUp { .. }
             | Self::Cancel { force: false, .. }
             | Self::Repair { .. }
@@ -414,6 +424,9 @@ impl Agent {
             }
             BackupRequest::List(choice) => answer = self.list(choice).await?.answer,
             BackupRequest::Measure(choice) => answer = self.measure(choice).await?,
+            BackupRequest::Traffic(volume, seconds) => {
+                answer.timeline = Some(self.traffic(*volume, seconds).await?)
+            }
             BackupRequest::Repair { volume, lost } => answer = self.repair(*volume, lost).await?,
             BackupRequest::Verify(choice) => answer = self.verify(choice).await?,
             BackupRequest::Delete(choice) => answer = self.delete(choice).await?,

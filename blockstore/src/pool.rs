@@ -95,6 +95,9 @@ pub enum PoolError {
     /// Every peer has answered. `peers` have a copy, but it cannot be read, or the caller avoids them.
     #[error("no copy of {block} can be read")]
     Damaged { block: BlockRef, peers: Vec<PeerId> },
+    /// The peers have refused the credentials of this process. That says nothing about their copies.
+    #[error("these credentials do not allow reading {block}")]
+    Forbidden { block: BlockRef },
     /// The metadata service does not have this ring version, or does not answer.
     #[error("cannot get version {version} of the ring")]
     UnknownRing { version: u64 },

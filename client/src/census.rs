@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use torus_blockstore::VolumeId;
+use torus_blockstore::{PoolError, VolumeId};
 use torus_health::{Count, Error, Family, PeerPoll, VolumeChecker};
 use torus_metadata::{Command, FeatureLevel, Scope, View, Volume};
 
@@ -97,5 +97,10 @@ fn failure(volume: &Volume, error: &Error) -> Failure {
         volume.name,
         torus_base::chain(error)
     );
-    Failure::new(Code::Unavailable, message).with_hint("try again")
+    match error {
+        Error::Pool(PoolError::Forbidden { .. }) => {
+            Failure::new(Code::Forbidden, message).with_hint("ask an operator")
+        }
+        _ => Failure::new(Code::Unavailable, message).with_hint("try again"),
+    }
 }

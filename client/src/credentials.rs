@@ -21,9 +21,10 @@ use std::time::Duration;
 use clap::Args;
 use nix::unistd::{AccessFlags, User, eaccess, geteuid, getuid};
 use torus_dial::{
-    Authority, Credentials, CredentialsError, Security, TlsClient, newest_authority_at,
+    Authority, Credentials, CredentialsError, Identity, Security, TlsClient, newest_authority_at,
     secure_process,
 };
+use torus_metadata::CredentialsId;
 use uuid::Uuid;
 
 use self::request::{Answer, Request};
@@ -35,6 +36,8 @@ use crate::{Code, Failure};
 pub const RENEWAL: Duration = Duration::from_secs(3600);
 /// How long the credentials of an admin are valid.
 pub const VALID: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+/// How long those are valid that need no record, and so no majority.
+pub const INTERIM: Duration = Duration::from_secs(7 * 24 * 3600);
 /// After this time, a program uses credentials that another one has renewed, and has noticed a new authority.
 const NOTICED: Duration = Duration::from_secs(60);
 /// Who has not used old credentials for this time has new ones.
@@ -137,7 +140,11 @@ impl SecurityArguments {
             if let Some(identity) =
                 credentials.identity().filter(|_| credentials.authority() == old)
             {
-                secret_file::write(&file, &new.issue(&identity, VALID)?)?;
+                let is_interim = matches!(identity, Identity::User(id, _) if CredentialsId(id).is_of_key_holder());
+                secret_file::write(
+                    &file,
+                    &new.issue(&identity, if is_interim { INTERIM } else { VALID })?,
+                )?;
             }
         }
         Ok(())

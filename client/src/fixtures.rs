@@ -200,6 +200,7 @@ pub fn store(ring: &[u16], answer: &[u16]) -> Store {
         backups: Default::default(),
         receivers: Vec::new(),
         credentials: Vec::new(),
+        unconfirmed: 0,
     }
 }
 
@@ -258,6 +259,7 @@ pub fn cluster(copies: u32, peers: &str) -> Overview {
         backups: Default::default(),
         receivers: Vec::new(),
         credentials: Vec::new(),
+        unconfirmed: 0,
     });
     Overview { group, store, is_old: false, is_silent: false }
 }

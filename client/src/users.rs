@@ -1,7 +1,10 @@
 //! Who may use the cluster: creates, lists and revokes credentials.
 
 pub mod console;
+pub mod ledger;
 mod request;
+#[cfg(test)]
+mod roles;
 pub mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +16,8 @@ use std::time::Duration;
 
 use torus_dial::{Access, Duty, Name, Quota, Role, User};
 use torus_metadata::{
-    Answer, Command, Error, FeatureLevel, IssuedCredentials, MetadataService, Queries, Query,
-    Refusal, Volume,
+    Answer, Command, CredentialsId, Error, FeatureLevel, IssuedCredentials, MetadataService,
+    Queries, Query, Refusal, Volume,
 };
 use uuid::Uuid;
 
@@ -43,6 +46,9 @@ pub async fn prepare(
     })?;
     if max_size.is_some() && *role != RoleName::Client {
         return Err(Failure::usage("only clients have a --max-size: leave out --role"));
+    }
+    if command.fixed_end {
+        cluster.require(FeatureLevel::ACCESS).await?;
     }
     let quota = max_size.map(|Bytes(max_size)| Quota { max_size, created: BTreeSet::new() });
     let mut backs_up = BTreeSet::new();
@@ -88,7 +94,7 @@ pub async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Issue
     let mut file = create_file(path)?;
     let record = issued(&new, path);
     let issuing = async {
-        add(cluster, new).await?;
+        add_as(cluster, new, command).await?;
         cluster.obtain(&Request::Issue { id }).await
     };
     match issuing.await {
@@ -102,6 +108,20 @@ pub async fn create(cluster: &Cluster, command: &NewCredentials) -> Result<Issue
         }
     }
     Ok(record)
+}
+
+/// Like [`add`], for credentials that [`prepare`] has made of this request.
+pub async fn add_as(
+    cluster: &Cluster,
+    new: IssuedCredentials,
+    request: &NewCredentials,
+) -> Result<(), Failure> {
+    let id = CredentialsId(new.id);
+    add(cluster, new).await?;
+    if request.fixed_end {
+        cluster.execute(Command::FixEnd(id)).await?;
+    }
+    Ok(())
 }
 
 /// Allows daemons to issue credentials. A cluster that was created just now does so after a moment.
@@ -178,7 +198,7 @@ pub async fn api_token(cluster: &Cluster, valid: Duration) -> Result<String, Fai
 
 /// The ID of the credentials with this ID or user name, and the volumes that their revocation would cut off.
 pub async fn open_volumes(cluster: &Cluster, name: &str) -> Result<(Uuid, Vec<String>), Failure> {
-    let all = valid(cluster).await?;
+    let all = revocable(cluster, name).await?;
     let id = id_of(&all, name)?;
     let node = all.iter().find(|it| it.id == id && it.user.duty == Some(Duty::Node));
     let is_guest = |user: &User| {
@@ -200,7 +220,7 @@ pub async fn open_volumes(cluster: &Cluster, name: &str) -> Result<(Uuid, Vec<St
 
 /// Revokes the credentials with this ID or user name. Returns their ID, and their user if it is known.
 pub async fn revoke(cluster: &Cluster, name: &str) -> Result<(Uuid, Option<User>), Failure> {
-    let all = valid(cluster).await?;
+    let all = revocable(cluster, name).await?;
     let id = id_of(&all, name)?;
     cluster.execute(Command::RevokeCredentials(id)).await?;
     let user = all.into_iter().find(|it| it.id == id).map(|it| it.user);
@@ -243,6 +263,17 @@ fn id_of(all: &[IssuedCredentials], name: &str) -> Result<Uuid, Failure> {
     };
     Err(Failure::new(code, format!("{} has {problem}", shown(name)))
         .with_hint(format!("give {wanted} as 'torusctl credentials list' shows it")))
+}
+
+/// The valid credentials. If none has this name, also those that have expired: this clock may be wrong.
+async fn revocable(cluster: &Cluster, name: &str) -> Result<Vec<IssuedCredentials>, Failure> {
+    let mut all = cluster.query(Queries::credentials).await?;
+    all.retain(|it| !it.is_revoked);
+    let is_current = |it: &IssuedCredentials| it.expires_ms > now_ms();
+    if all.iter().any(|it| is_current(it) && is_called(&it.user, name)) {
+        all.retain(is_current);
+    }
+    Ok(all)
 }
 
 /// The credentials that are neither revoked nor expired.

@@ -17,6 +17,7 @@ use torus_metadata::ProtectedKey;
 use torus_volume::VolumeKey;
 
 use crate::Failure;
+use crate::credentials::secret_file;
 use crate::name::final_name;
 
 /// The largest key, in bytes. Any file can be a key, such as a photo.
@@ -150,9 +151,10 @@ fn get(
 }
 
 fn read(file: &Path) -> io::Result<Vec<u8>> {
-    checked(small_file::read(file, KEY_MAX).map_err(|error| {
+    let key = small_file::read(file, KEY_MAX).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
-    })?)
+    })?;
+    checked(key).inspect(|_| secret_file::warn_if_exposed(file))
 }
 
 fn run(command: &str, volume: &str, output_max: u64) -> io::Result<Vec<u8>> {

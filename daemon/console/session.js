@@ -1,13 +1,13 @@
 // Who is logged in, and what that user can do now.
 
-import { Refusal, forget, read, request } from './api.js';
+import { Refusal, forget, forgetLogin, read, request } from './api.js';
 import { byId, fill, redraw } from './dom.js';
 
 export const CLUSTER = 'page.json';
 export const REFRESH_MS = 2000;
 
 /** @returns {{user: string, operations: string[]} | null} */
-export const user = () => JSON.parse(sessionStorage.user ?? 'null');
+export const user = () => JSON.parse(localStorage.user ?? 'null');
 
 /**
  * Why the user cannot call this operation of the API now, if there is a reason.
@@ -32,8 +32,8 @@ export function askForLogin() {
 /** @param {Promise<string> | string} password */
 async function logIn(password) {
   try {
-    sessionStorage.password = await password;
-    sessionStorage.user = JSON.stringify(await request('api/v1/user'));
+    localStorage.password = await password;
+    localStorage.user = JSON.stringify(await request('api/v1/user'));
     byId('login').hidden = true;
     fill('login-error');
   } catch (error) {
@@ -56,8 +56,19 @@ byId('login').onsubmit = event => {
 
 byId('session').onclick = () => {
   if (!user()) return askForLogin();
-  sessionStorage.clear();
-  dispatchEvent(new Event('left'));
+  request('logout', { method: 'POST', keepalive: true }).catch(error => {
+    fill('login-error', error.message);
+    askForLogin();
+  });
+  forgetLogin();
+  onChange();
+};
+
+function onChange() {
+  if (!user()) dispatchEvent(new Event('left'));
   forget();
   redraw();
-};
+}
+
+// Another tab has logged in or out.
+addEventListener('storage', ({ key }) => key === 'user' && onChange());

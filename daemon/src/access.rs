@@ -4,6 +4,10 @@
 //! it starts. A daemon that joins shows a token and gets the key. The first admin gets credentials from the
 //! first daemon, on its host, until the cluster is initialised.
 
+mod logins;
+mod records;
+mod start;
+
 use std::fs;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::net::IpAddr;
@@ -15,213 +19,42 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use torus_base::{poll, retry, until_ok};
-use torus_blockstore::{DataFile, PeerIdentity};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use torus_base::until_ok;
+use torus_blockstore::DataFile;
 use torus_client::address::Address;
 use torus_client::clock::{now_ms, utc};
+use torus_client::credentials::VALID;
 use torus_client::credentials::request::{self, Answer, Request};
 use torus_client::credentials::secret_file;
-use torus_client::credentials::token::{JoinToken, id_of};
-use torus_client::credentials::{self, VALID};
+use torus_client::credentials::token::id_of;
 use torus_client::{Code, Failure};
-use torus_dial::{Authority, Identity, Name, Role, Security, User, secure_process, small_file};
+use torus_dial::{Caller, Identity, Name, Role, User};
 use torus_host::output;
 use torus_metadata::{
-    AuditEntry, Command, Error, IssuedCredentials, Member, MemberState, MetadataService, Privilege,
-    Queries, Refusal, Token, Users,
+    AccessId, AuditEntry, Command, CredentialsId, Error, IssuedCredentials, LoginKind, Member,
+    MemberState, MetadataService, Observer, Privilege, Queries, Refusal, Token, Users,
 };
 use uuid::Uuid;
 
+pub(crate) use self::logins::LoggedIn;
+use self::logins::SESSION_MS;
+use self::records::{Bookkeeper, Unrecorded};
+use self::start::{cannot_read, token_in};
+pub(crate) use self::start::{check_exposure, establish};
 use crate::authorities::Authorities;
 use crate::links::Links;
-use crate::metadata_disk::has_member;
-use crate::options::Options;
-use crate::{login, privacy, tickets};
+use crate::{login, tickets};
 
 /// How long the first token is valid after the cluster was initialised.
 const FIRST_TOKEN_MS: u64 = 3_600_000;
 /// How many daemons may join with the first token after that.
 const FIRST_TOKEN_USES: u32 = 100;
-/// The pause between attempts to reach a daemon of the cluster to join.
+/// The pause between attempts to register the first credentials.
 const RETRY: Duration = Duration::from_millis(500);
-/// How often a daemon tries to record a change. In an upgrade, the metadata refuses it until all peers are new.
-const RECORD_ATTEMPTS: u32 = 60;
-
-/// What a daemon does about its credentials when it starts.
-#[derive(Debug, PartialEq, Eq)]
-enum CredentialsPlan {
-    /// Connections are in plain text.
-    Plain,
-    /// Use the authority in the data directory.
-    Keep,
-    /// This is the first daemon of a new cluster: make its authority.
-    Found,
-    /// Ask the cluster for the key of its authority.
-    Ask(JoinToken),
-}
-
-/// What determines the plan.
-#[derive(Clone, Copy, Debug, Default)]
-struct StartConditions {
-    is_insecure: bool,
-    /// The data directory belongs to a cluster.
-    is_member: bool,
-    /// The authority in the data directory.
-    known: Option<Uuid>,
-    token: Option<JoinToken>,
-    /// Whether there are addresses to join.
-    joins: bool,
-}
-
-fn plan(conditions: StartConditions) -> Result<CredentialsPlan, &'static str> {
-    let StartConditions { is_insecure, is_member, known, token, joins } = conditions;
-    match (is_insecure, is_member, known, token) {
-        (true, true, Some(_), _) => {
-            Err("the cluster of this data directory is secure; start without --insecure")
-        }
-        (true, ..) => Ok(CredentialsPlan::Plain),
-        (false, true, None, _) => {
-            Err("this data directory has no authority.pem: if its cluster is insecure, start with \
-                 --insecure, else copy the file from another peer; if no peer has it, write a new key \
-                 there with 'openssl genpkey -algorithm ed25519', start the daemon, and run \
-                 'torusctl credentials recover'")
-        }
-        (false, true, Some(_), _) => Ok(CredentialsPlan::Keep),
-        (false, false, Some(known), Some(token)) if known == token.authority => {
-            Ok(CredentialsPlan::Keep)
-        }
-        (false, false, _, Some(_)) if !joins => {
-            Err("--token needs the address of a daemon of the cluster: add --join HOST:PORT")
-        }
-        (false, false, _, Some(token)) => Ok(CredentialsPlan::Ask(token)),
-        (false, false, Some(_), None) => Ok(CredentialsPlan::Keep),
-        (false, false, None, None) if joins => Err(
-            "a daemon needs a token to join: run 'torusctl token create' on a host of the cluster, and \
-             pass it with --token or --token-file; if the cluster was started with --insecure, use that \
-             instead",
-        ),
-        (false, false, None, None) => Ok(CredentialsPlan::Found),
-    }
-}
-
-/// Gets the credentials of this daemon and secures its connections with them. `None` with `--insecure`.
-pub(crate) async fn establish(
-    options: &Options,
-    identity: &Arc<PeerIdentity>,
-) -> Result<Option<Authorities>, Failure> {
-    privacy::close_metadata(identity.dir())?;
-    let path = identity.path(DataFile::Authority);
-    let known = match secret_file::read_authorities(&path) {
-        Ok(known) => Some(known),
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        Err(error) => return Err(cannot_read(&path, &error)),
-    };
-    let is_member = identity.cluster()?.is_some() || has_member(identity)?;
-    let conditions = StartConditions {
-        is_insecure: options.is_insecure(),
-        is_member,
-        known: known.as_ref().and_then(|known| known.first()).map(|it| it.fingerprint()),
-        // The file may be gone when the daemon has joined.
-        token: if is_member || options.is_insecure() { None } else { given_token(options)? },
-        joins: !options.join.is_empty(),
-    };
-    let authorities = match (plan(conditions).map_err(Failure::usage)?, known) {
-        (CredentialsPlan::Plain, _) => {
-            secure_process(Security::Plain);
-            if !is_member {
-                credentials::check_plain(options.join.iter().map(Address::as_str)).await?;
-            }
-            return Ok(None);
-        }
-        (CredentialsPlan::Keep, Some(known)) => known,
-        (CredentialsPlan::Ask(token), _) => {
-            let key = join(&options.join, token).await?;
-            let authorities = Authority::from_key_pem(&key)?;
-            // Of a cluster that was never created.
-            remove_if_exists(&identity.path(DataFile::JoinToken))?;
-            secret_file::write(&path, &key)?;
-            authorities
-        }
-        (CredentialsPlan::Found | CredentialsPlan::Keep, _) => {
-            let authority = Authority::generate()?;
-            let token = JoinToken::generate(authority.fingerprint());
-            secret_file::write(&identity.path(DataFile::JoinToken), &format!("{token}\n"))?;
-            secret_file::write(&path, &authority.key_pem())?;
-            vec![Arc::new(authority)]
-        }
-    };
-    Ok(Some(Authorities::new(identity, authorities)?))
-}
-
-/// Refuses to listen in plain text where other hosts can connect, unless the user insists.
-pub(crate) fn check_exposure(options: &Options, listen: &Address) -> Result<(), Failure> {
-    if !options.is_insecure() || options.insecure_network || listen.is_loopback() {
-        return Ok(());
-    }
-    Err(Failure::usage(format!(
-        "without security, everyone who can connect to {listen} can read and delete all data; use an \
-         address of this host only, remove --insecure, or insist with --insecure-network"
-    )))
-}
-
-fn cannot_read(path: &Path, error: &io::Error) -> Failure {
-    Failure::failed(format!("cannot read {}: {error}", path.display()))
-}
-
-fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-fn given_token(options: &Options) -> Result<Option<JoinToken>, Failure> {
-    if let Some(file) = options.token_file.as_ref().or(options.token_origin.as_ref()) {
-        privacy::check_token(file);
-    }
-    let Some(path) = &options.token_file else { return Ok(options.token) };
-    let text = small_file::read_text(path).map_err(|error| cannot_read(path, &error))?;
-    token_in(path, &text).map(Some)
-}
-
-fn token_in(file: &Path, text: &str) -> Result<JoinToken, Failure> {
-    text.parse().map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
-}
-
-/// Asks the daemons at `addresses` for the key of their authority until one decides.
-async fn join(addresses: &[Address], token: JoinToken) -> Result<String, Failure> {
-    let request = Request::Join { secret: token.secret };
-    let mut last = String::new();
-    poll(RETRY, async || {
-        for address in addresses {
-            let answer =
-                request::ask_as_stranger(address.as_str(), Some(token.authority), &request);
-            let why = match answer.await {
-                Ok(Answer::Granted(key)) => return Ok(Some(key)),
-                Ok(Answer::Refused(why)) => {
-                    return Err(Failure::new(
-                        Code::Forbidden,
-                        format!("{address} rejected this daemon: {why}"),
-                    ));
-                }
-                Ok(Answer::Later(why)) => why,
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                    return Err(Failure::failed(format!(
-                        "cannot join the cluster at {address}: {error}; \
-                         is the token for this cluster?"
-                    )));
-                }
-                Err(error) => error.to_string(),
-            };
-            if why != last {
-                tracing::info!("waiting for the cluster at {address}: {why}");
-                last = why;
-            }
-        }
-        Ok(None)
-    })
-    .await
-}
+/// How long a new authority waits for the end of the records of the old one. The worker `ledger` goes on trying.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Decides who may connect, and who gets credentials.
 pub(crate) struct Access {
@@ -229,7 +62,11 @@ pub(crate) struct Access {
     pub(crate) users: Users,
     pub(crate) links: Links,
     member: watch::Receiver<MemberState>,
+    observer: Observer,
     metadata: Arc<dyn MetadataService>,
+    /// Answers from the state that `users` reads.
+    own: Arc<dyn MetadataService>,
+    unrecorded: Mutex<Unrecorded>,
     /// The secret of the first token, until the cluster knows it.
     first_secret: Mutex<Option<Uuid>>,
 }
@@ -237,6 +74,10 @@ pub(crate) struct Access {
 impl torus_api::Credentials for Access {
     fn owner(&self, id: Uuid) -> Option<User> {
         self.users.owner(id)
+    }
+
+    fn note_refusal(&self, caller: &Caller, change: Option<&str>) {
+        self.users.outbox().refuse(caller, change);
     }
 
     fn sign(&self, id: Uuid, valid_ms: u64) -> BoxFuture<'_, Result<(String, String), Failure>> {
@@ -247,7 +88,7 @@ impl torus_api::Credentials for Access {
         };
         Box::pin(async move {
             let file = granted(self.issue(id).await)?;
-            Ok((file, granted(login::issue_token(&self.authorities, Some(id), valid_ms))?))
+            Ok((file, self.log_in(None, id, LoginKind::Token, valid_ms).await))
         })
     }
 }
@@ -258,7 +99,9 @@ impl Access {
         authorities: Authorities,
         dir: &Path,
         member: &Member,
+        stop: &CancellationToken,
     ) -> Result<Arc<Self>, Failure> {
+        let (own, observer, workers) = (member.own_service(), member.observer(), member.workers());
         let (users, metadata, member) = (member.users(), member.service(), member.state());
         let path = DataFile::JoinToken.path(dir);
         let is_running = matches!(*member.borrow(), MemberState::Running { .. });
@@ -273,8 +116,21 @@ impl Access {
             Err(error) => return Err(cannot_read(&path, &error)),
         };
         let first_secret = Mutex::new(first.map(|token| token.secret));
-        let links = Links::default();
-        let access = Arc::new(Self { authorities, users, links, member, metadata, first_secret });
+        let (links, unrecorded) = Default::default();
+        let access = Arc::new(Self {
+            authorities,
+            users,
+            links,
+            member,
+            observer,
+            metadata,
+            own,
+            unrecorded,
+            first_secret,
+        });
+        tokio::spawn(
+            stop.clone().run_until_cancelled_owned(workers.drive(Bookkeeper(Arc::clone(&access)))),
+        );
         if let Some(token) = first {
             tokio::spawn(Arc::clone(&access).register_token(token.secret));
         }
@@ -300,7 +156,16 @@ impl Access {
             return;
         }
         let report = |error| tracing::debug!(%error, "cannot register the first credentials yet");
-        until_ok(RETRY, || self.metadata.execute(command()), report).await;
+        let attempt = async || {
+            // A restored cluster may have had another authority.
+            self.report_authorities().await?;
+            match self.metadata.execute(command()).await {
+                // They were adopted.
+                Err(Error::Refused(refusal)) if refusal == Refusal::CREDENTIALS => Ok(()),
+                done => done.map(drop),
+            }
+        };
+        until_ok(RETRY, attempt, report).await;
     }
 
     /// Answers one request for credentials. `is_local`: the caller is on this host.
@@ -313,7 +178,15 @@ impl Access {
     ) -> io::Result<()> {
         let is_admin = self.privileged(caller.as_ref(), Privilege::Admin).is_some();
         let viewer = self.privileged(caller.as_ref(), Privilege::Viewer);
-        let answer = match (request::receive(&mut stream).await?, caller) {
+        let user = match &caller {
+            Some(Identity::User(id, user)) => Some(Arc::new((*id, user.clone()))),
+            _ => None,
+        };
+        let (valid, who) =
+            (self.privileged(caller.as_ref(), Privilege::Any), Caller { user, address });
+        let request: Request = request::receive(&mut stream).await?;
+        let attempt = request.attempt();
+        let answer = match (request, caller) {
             (Request::Join { secret }, _) => self.admit_peer(secret).await,
             (Request::Administer { name }, _) => self.admit_admin(&name, is_local),
             (Request::Issue { id }, _) if is_admin => self.issue(id).await,
@@ -324,8 +197,8 @@ impl Access {
             (Request::Renew, _) => {
                 Answer::Refused("only users can renew their credentials".to_owned())
             }
-            (Request::Authorities { replacement }, Some(caller)) if is_admin => {
-                self.give_authorities(replacement.as_deref(), &caller, address)
+            (Request::Authorities { replacement }, _) if is_admin => {
+                self.give_authorities(replacement.as_deref(), &who).await
             }
             (Request::Redeem { volume, ticket, id }, Some(Identity::User(node, user))) => {
                 let name = user.name.clone();
@@ -336,21 +209,27 @@ impl Access {
                 }
             }
             (Request::Redeem { .. }, _) => tickets::not_a_node(),
-            (Request::Login, _) => viewer.map_or_else(login::not_a_viewer, |id| {
-                Answer::Granted(login::password(&self.authorities, id))
-            }),
-            (Request::Console, _) => viewer
-                .map_or_else(login::not_a_viewer, |id| self.links.issue(id, is_local, now_ms())),
-            (Request::ApiToken { valid_ms }, caller) => login::issue_token(
-                &self.authorities,
-                self.privileged(caller.as_ref(), Privilege::Any),
-                valid_ms,
-            ),
+            (Request::Login, _) if let Some(id) = viewer => {
+                Answer::Granted(self.log_in(Some(&who), id, LoginKind::Session, SESSION_MS).await)
+            }
+            (Request::Console, _) if let Some(id) = viewer => {
+                self.issue_link(&who, id, is_local).await
+            }
+            (Request::Login | Request::Console, _) => login::not_a_viewer(),
+            (Request::ApiToken { valid_ms }, _) if let Some(id) = valid => {
+                Answer::Granted(self.log_in(Some(&who), id, LoginKind::Token, valid_ms).await)
+            }
+            (Request::ApiToken { .. }, _) => {
+                Answer::Refused("only a user with valid credentials can get a token".to_owned())
+            }
             (Request::Outdated, _) if is_admin => self.authorities.outdated(),
             (Request::Authorities { .. } | Request::Outdated, _) => {
                 Answer::Refused("only an admin can replace the authority".to_owned())
             }
         };
+        if matches!(answer, Answer::Refused(_)) {
+            self.users.outbox().refuse(&who, attempt);
+        }
         request::send(&mut stream, &answer).await?;
         stream.shutdown().await
     }
@@ -359,7 +238,12 @@ impl Access {
         let first = *self.first_secret.lock();
         if first != Some(secret) {
             let command = Command::UseToken { token: id_of(secret), now_ms: now_ms() };
-            match self.metadata.execute(command).await {
+            // The token may be one of an authority that was replaced a moment ago.
+            let using = async {
+                self.report_authorities().await?;
+                self.metadata.execute(command).await
+            };
+            match using.await {
                 Ok(_) => {}
                 Err(Error::Refused(refusal)) => return Answer::Refused(refusal.to_string()),
                 Err(error) => return Answer::Later(error.to_string()),
@@ -375,33 +259,32 @@ impl Access {
         self.users.check(*id, user, needs).is_ok().then_some(*id)
     }
 
-    fn give_authorities(
-        self: &Arc<Self>,
-        replacement: Option<&str>,
-        caller: &Identity,
-        address: IpAddr,
-    ) -> Answer {
-        match replacement.map(|keys| self.authorities.replace(keys)).transpose() {
-            Ok(change) => {
-                if let Some(change) = change.flatten() {
-                    let (user, host) = (caller.to_string(), address.to_string());
-                    let entry = AuditEntry { at_ms: now_ms(), user, host, change };
-                    tokio::spawn(Arc::clone(self).record(entry));
-                }
-                Answer::Granted(self.authorities.keys())
+    async fn give_authorities(&self, replacement: Option<&str>, caller: &Caller) -> Answer {
+        let replaced = {
+            // No report may come between the two.
+            let mut unrecorded = self.unrecorded.lock();
+            let (former, replaced) =
+                (self.authorities.signer(), replacement.map(|keys| self.authorities.replace(keys)));
+            if replacement.is_some() {
+                let is_abrupt = !self.authorities.ids().contains(&former);
+                unrecorded.kept =
+                    caller.user.as_ref().filter(|_| is_abrupt).map(|it| CredentialsId(it.0));
             }
-            Err(failure) => Answer::Refused(failure.line()),
+            replaced
+        };
+        match replaced.transpose().map(Option::flatten) {
+            Ok(Some(change)) => {
+                // Each daemon reports it.
+                self.users
+                    .outbox()
+                    .add(AuditEntry { id: None, ..AuditEntry::by(caller, now_ms(), change) });
+                // The metadata may have no leader until all peers have the same authorities.
+                drop(timeout(REPORT_TIMEOUT, self.report_authorities()).await);
+            }
+            Ok(None) => {}
+            Err(failure) => return Answer::Refused(failure.line()),
         }
-    }
-
-    /// Adds a change to the audit trail. The metadata may have no leader until all peers have the same authorities.
-    async fn record(self: Arc<Self>, entry: AuditEntry) {
-        let mut attempts = 1..RECORD_ATTEMPTS;
-        let record = || self.metadata.execute(Command::RecordChange(entry.clone()));
-        if let Err(error) = retry(RETRY, record, |_| attempts.next().is_some()).await {
-            let user = &entry.user;
-            tracing::warn!(%error, user, "the audit trail does not say who has replaced the authority");
-        }
+        Answer::Granted(self.authorities.keys())
     }
 
     /// Signs credentials that are in the metadata, for as long as they were valid at first.
@@ -415,7 +298,7 @@ impl Access {
             return Answer::Refused(Refusal::NoSuchCredentials.to_string());
         };
         let now_ms = now_ms();
-        if known.expires_ms <= now_ms {
+        if known.expires_ms <= now_ms && !self.has_ledger() {
             return Answer::Refused(format!(
                 "these credentials expired at {}, and the clock of the daemon says {}",
                 utc(known.expires_ms),
@@ -430,7 +313,13 @@ impl Access {
             Err(Error::Refused(refusal)) => return Answer::Refused(refusal.to_string()),
             Err(error) => return Answer::Later(error.to_string()),
         }
-        let expires_ms = now_ms.saturating_add(known.expires_ms - known.created_ms);
+        // The command of a fixed end may be only a moment old.
+        if let Err(error) = self.own.group().await {
+            return Answer::Later(error.to_string());
+        }
+        let is_fixed = self.users.term(AccessId::credentials(id)).is_some_and(|term| term.is_fixed);
+        let renewed_ms = now_ms.saturating_add(known.expires_ms.saturating_sub(known.created_ms));
+        let expires_ms = if is_fixed { known.expires_ms } else { renewed_ms };
         self.sign(&IssuedCredentials { expires_ms, ..known })
     }
 
@@ -492,63 +381,5 @@ pub(crate) fn announce(dir: &Path, address: &Address) {
         ));
     } else {
         tracing::info!("other daemons can join with the token in {}", path.display());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use expect_test::{Expect, expect};
-
-    use super::*;
-
-    const OWN: Option<Uuid> = Some(Uuid::from_u128(1));
-
-    #[track_caller]
-    fn check(conditions: StartConditions, expected: Expect) {
-        let plan = plan(conditions);
-        expected.assert_eq(&plan.map_or_else(str::to_owned, |plan| format!("{plan:?}")));
-    }
-
-    fn token(authority: u128) -> Option<JoinToken> {
-        Some(JoinToken::generate(Uuid::from_u128(authority)))
-    }
-
-    #[test]
-    fn the_first_daemon_founds_and_the_others_need_a_token() {
-        let first = StartConditions::default();
-        check(first, expect!["Found"]);
-        check(StartConditions { known: OWN, ..first }, expect!["Keep"]);
-        let other = StartConditions { joins: true, ..first };
-        check(
-            other,
-            expect![
-                "a daemon needs a token to join: run 'torusctl token create' on a host of the cluster, and pass it with --token or --token-file; if the cluster was started with --insecure, use that instead"
-            ],
-        );
-        check(StartConditions { token: token(1), ..other }, expect!["Ask(JoinToken)"]);
-        check(
-            StartConditions { token: token(1), ..first },
-            expect!["--token needs the address of a daemon of the cluster: add --join HOST:PORT"],
-        );
-        // It was started before without --join, perhaps by its package.
-        check(StartConditions { known: OWN, token: token(2), ..other }, expect!["Ask(JoinToken)"]);
-        check(StartConditions { known: OWN, token: token(1), ..other }, expect!["Keep"]);
-    }
-
-    #[test]
-    fn members_keep_what_they_have() {
-        let member = StartConditions { is_member: true, joins: true, ..StartConditions::default() };
-        check(StartConditions { known: OWN, token: token(2), ..member }, expect!["Keep"]);
-        check(
-            member,
-            expect![
-                "this data directory has no authority.pem: if its cluster is insecure, start with --insecure, else copy the file from another peer; if no peer has it, write a new key there with 'openssl genpkey -algorithm ed25519', start the daemon, and run 'torusctl credentials recover'"
-            ],
-        );
-        check(StartConditions { is_insecure: true, ..member }, expect!["Plain"]);
-        check(
-            StartConditions { is_insecure: true, known: OWN, ..member },
-            expect!["the cluster of this data directory is secure; start without --insecure"],
-        );
     }
 }

@@ -69,6 +69,11 @@ impl Authorities {
         self.current().all.clone()
     }
 
+    /// The first one signs.
+    pub(crate) fn ids(&self) -> Vec<AuthorityId> {
+        self.current().all.iter().map(|it| AuthorityId(it.fingerprint())).collect()
+    }
+
     /// The one that signs.
     pub(crate) fn signer(&self) -> AuthorityId {
         AuthorityId(self.current().all[0].fingerprint())

@@ -15,7 +15,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio::task::{LocalSet, spawn_local};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use torus_backup::{Agent, Answer, BackupRequest, Host, Tables};
+use torus_backup::{Agent, Answer, BackupRequest, Host, Intent, Tables};
 use torus_base::poll_while;
 use torus_blockstore::PeerId;
 use torus_client::address::Address;
@@ -185,23 +185,27 @@ impl OrderServer {
     async fn serve(self: Rc<Self>, ReceivedOrder { caller, body, mut answer }: ReceivedOrder) {
         let done = async {
             let order = BackupRequest::from_bytes(&body).map_err(failure)?;
-            self.admit(caller.as_ref(), &order).await?;
-            let only_reads = matches!(order, BackupRequest::Verify(_) | BackupRequest::Measure(_));
-            let mut done = tokio::select! {
-                done = self.agent.execute(&order) => done.map_err(failure)?,
+            let caller = caller.as_ref();
+            self.admit(caller, &order).await?;
+            let Intent { needs, change } = self.agent.intent(&order).await.map_err(failure)?;
+            if needs != order.needs() {
+                self.check(caller, needs, change.as_deref())?;
+            }
+            self.record(caller, change.clone()).await?;
+            let done = tokio::select! {
+                done = self.agent.execute(&order) => done.map_err(failure),
                 // Changes are completed even if the caller has gone.
-                () = answer.closed(), if only_reads => return Ok(Answer::default()),
+                () = answer.closed(), if change.is_none() => return Ok(Answer::default()),
             };
-            let user = caller.as_ref().and_then(|it| it.user.as_deref());
+            if done.is_err() {
+                // The caller needs the first error.
+                drop(self.record(caller, change.map(|it| format!("failed: {it}"))).await);
+            }
+            let mut done = done?;
+            let user = caller.and_then(|it| it.user.as_deref());
             if user.is_some_and(|(_, user)| user.role == Role::Viewer) {
                 let keys = done.backups.iter_mut().filter_map(|it| it.volume.key.as_mut());
                 keys.for_each(torus_metadata::ProtectedKey::conceal);
-            }
-            if let Some((caller, change)) = caller.zip(self.agent.describe(&order, &done).await) {
-                let entry = AuditEntry::by(&caller, now_ms(), change);
-                if let Err(error) = self.metadata.execute(Command::RecordChange(entry)).await {
-                    tracing::warn!(%error, "cannot add an order to the audit trail");
-                }
             }
             Ok(done)
         };
@@ -232,8 +236,35 @@ impl OrderServer {
             }
             _ => order.needs(),
         };
-        let checked = users.check(credentials.0, &credentials.1, needs);
-        checked.map_err(|forbidden| Failure::new(Code::Forbidden, forbidden.to_string()))
+        // Nothing is looked up for a caller without the rights, so the text names no backups.
+        let attempt = self.agent.describe(order, &Answer::default()).await;
+        self.check(caller, needs, attempt.as_deref())
+    }
+
+    fn check(
+        &self,
+        caller: Option<&Caller>,
+        needs: Privilege,
+        attempt: Option<&str>,
+    ) -> Result<(), Failure> {
+        let (Some(caller @ Caller { user: Some(user), .. }), Some((users, _))) =
+            (caller, &self.users)
+        else {
+            return Ok(());
+        };
+        users.check(user.0, &user.1, needs).map_err(|forbidden| {
+            users.outbox().refuse(caller, attempt);
+            Failure::new(Code::Forbidden, forbidden.to_string())
+        })
+    }
+
+    async fn record(&self, caller: Option<&Caller>, change: Option<String>) -> Result<(), Failure> {
+        if let Some((caller, change)) = caller.zip(change) {
+            self.metadata
+                .execute(Command::RecordChange(AuditEntry::by(caller, now_ms(), change)))
+                .await?;
+        }
+        Ok(())
     }
 }
 

@@ -5,6 +5,7 @@ mod files;
 mod guards;
 mod routes;
 mod server;
+mod sessions;
 mod visitor;
 
 use std::io;

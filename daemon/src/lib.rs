@@ -4,6 +4,7 @@
 mod access;
 mod admission;
 mod advice;
+mod audit;
 mod authorities;
 mod backups;
 mod clocks;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use torus_client::credentials::request::Answer;
 use torus_client::users::console::{Link, Tunnel, VALID_MS};
 use torus_dial::fingerprint_of;
 use uuid::Uuid;
@@ -15,8 +14,8 @@ const LINKS_MAX: usize = 16;
 pub(crate) struct Links {
     /// Where a browser finds the console; `None` if none can log in there.
     console: Mutex<Option<Link>>,
-    /// The end and the credentials of each, by the fingerprint of its code. So the time of a search says nothing about a code.
-    unused: Mutex<BTreeMap<Uuid, (u64, Uuid)>>,
+    /// The end, the credentials and the login of each, by the fingerprint of its code. So the time of a search says nothing about a code.
+    unused: Mutex<BTreeMap<Uuid, (u64, Uuid, String)>>,
 }
 
 impl Links {
@@ -24,32 +23,37 @@ impl Links {
         *self.console.lock() = console;
     }
 
+    pub(crate) fn console(&self) -> Option<Link> {
+        self.console.lock().clone()
+    }
+
     /// `is_local`: the caller is on this host.
-    pub(crate) fn issue(&self, credentials: Uuid, is_local: bool, now_ms: u64) -> Answer {
-        let Some(console) = self.console.lock().clone() else {
-            return Answer::Later(
-                "the console is closed by --no-http, or is not on loopback and lacks --http-tls"
-                    .to_owned(),
-            );
-        };
+    pub(crate) fn issue(
+        &self,
+        console: Link,
+        credentials: Uuid,
+        login: String,
+        is_local: bool,
+        now_ms: u64,
+    ) -> Link {
         let (code, mut unused) = (Uuid::new_v4().simple().to_string(), self.unused.lock());
-        unused.retain(|_, (end_ms, _)| now_ms < *end_ms);
+        unused.retain(|_, (end_ms, ..)| now_ms < *end_ms);
         let own: Vec<_> = unused.iter().filter(|(_, it)| it.1 == credentials).collect();
         let oldest = own.iter().min_by_key(|(_, it)| it.0).map(|(key, _)| **key);
         if let Some(oldest) = oldest.filter(|_| own.len() >= LINKS_MAX) {
             unused.remove(&oldest);
         }
-        unused.insert(fingerprint_of(code.as_bytes()), (now_ms + VALID_MS, credentials));
+        unused.insert(fingerprint_of(code.as_bytes()), (now_ms + VALID_MS, credentials, login));
         // A browser sends no fragment to the server (RFC 9110, section 7.1), so no proxy logs the code.
         let url = format!("{}#login/{code}", console.url);
         let tunnel = console.tunnel.map(|it| Tunnel { is_local, ..it });
-        Answer::Granted(serde_json::json!(Link { url, tunnel }).to_string())
+        Link { url, tunnel }
     }
 
-    /// The credentials for which the code was issued, if this is its first use and it is in time.
-    pub(crate) fn redeem(&self, code: &str, now_ms: u64) -> Option<Uuid> {
-        let (end_ms, credentials) = self.unused.lock().remove(&fingerprint_of(code.as_bytes()))?;
-        (now_ms < end_ms).then_some(credentials)
+    /// The login for which the code stands, if this is its first use and it is in time.
+    pub(crate) fn redeem(&self, code: &str, now_ms: u64) -> Option<String> {
+        let (end_ms, _, login) = self.unused.lock().remove(&fingerprint_of(code.as_bytes()))?;
+        (now_ms < end_ms).then_some(login)
     }
 }
 
@@ -60,16 +64,17 @@ mod tests {
     #[test]
     fn a_link_works_once_and_in_its_time_and_no_user_pushes_out_those_of_others() {
         let (links, [ann, bob]) = (Links::default(), [1, 2].map(Uuid::from_u128));
-        assert!(matches!(links.issue(ann, true, 0), Answer::Later(_)));
-        links.lead_to(Some(Link { url: "http://host/".to_owned(), tunnel: None }));
-        let issue = |user, now_ms| {
-            let Answer::Granted(json) = links.issue(user, true, now_ms) else { panic!() };
-            let Link { url, .. } = serde_json::from_str(&json).unwrap();
+        let issue = |user: Uuid, now_ms| {
+            let console = Link { url: "http://host/".to_owned(), tunnel: None };
+            let Link { url, .. } = links.issue(console, user, user.to_string(), true, now_ms);
             url.strip_prefix("http://host/#login/").unwrap().to_owned()
         };
         let [first, late, pushed_out] = [ann, ann, bob].map(|user| issue(user, 0));
         (0..LINKS_MAX).for_each(|_| _ = issue(bob, 1));
-        assert_eq!([(); 2].map(|()| links.redeem(&first, VALID_MS - 1)), [Some(ann), None]);
-        assert_eq!([links.redeem(&late, VALID_MS), links.redeem(&pushed_out, 1)], [None; 2]);
+        assert_eq!(
+            [(); 2].map(|()| links.redeem(&first, VALID_MS - 1)),
+            [Some(ann.to_string()), None]
+        );
+        assert_eq!([links.redeem(&late, VALID_MS), links.redeem(&pushed_out, 1)], [None, None]);
     }
 }

@@ -244,8 +244,10 @@ impl Port {
         };
         let is_local = address.is_loopback() || address == stream.local_addr()?.ip().to_canonical();
         let (stream, identity) = in_time(access.authorities.tls().accept(stream, protocol)).await?;
-        if let Some(user @ Identity::User(..)) = &identity {
-            access.authorities.note(user, address, stream.reader().authority());
+        if let Some(identity @ Identity::User(id, user)) = &identity {
+            let (authority, lifetime) = (stream.reader().authority(), stream.reader().lifetime());
+            access.authorities.note(identity, address, authority);
+            access.look_up(*id, user, authority, lifetime).await;
         }
         if protocol == Protocol::Credentials {
             return in_time(access.answer(stream, identity, address, is_local)).await;

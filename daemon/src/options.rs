@@ -90,6 +90,9 @@ pub struct Options {
     /// Directory with the programs that 'torusctl notify add --command' can name.
     #[arg(long, value_name = "DIR", env = "TORUS_NOTIFY_DIR", default_value = "/etc/torus/notify")]
     pub notify_dir: PathBuf,
+    /// Send a copy of the audit trail to this socket of syslog or the journal, usually /dev/log.
+    #[arg(long, value_name = "SOCKET", env = "TORUS_AUDIT_SYSLOG", conflicts_with = "dev")]
+    pub audit_syslog: Option<PathBuf>,
     /// Try Torus without a cluster: serve a volume from memory over NBD. All data is lost when torusd
     /// stops. --size limits the memory for blocks, to 2GiB by default.
     #[arg(long, display_order = 100, conflicts_with_all = ["data_dir", "join", "auto_join", "zone", "class"])]

@@ -31,8 +31,8 @@ use crate::registration::PeerOptions;
 use crate::storage::{Storage, StorageOptions};
 use crate::threads::DataThreads;
 use crate::{
-    access, advice, backups, dev, files, http, listen, metadata_disk, nbd, panics, port, privacy,
-    restart, site, size, threads,
+    access, advice, audit, backups, dev, files, http, listen, metadata_disk, nbd, panics, port,
+    privacy, restart, site, size, threads,
 };
 
 /// Time for open connections to end at shutdown.
@@ -104,11 +104,12 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     };
     let started = start_member(options, &identity, &place, &stop).await?;
     let Some((member, port)) = started else { return Ok(()) };
-    let access = own.map(|own| Access::new(own, identity.dir(), &member)).transpose()?;
+    let access = own.map(|own| Access::new(own, identity.dir(), &member, &stop)).transpose()?;
     log_start(&member, address, &identity)?;
     let listeners = port::add_loopback(port::listen(port)?).await?;
 
     panics::inject(member.workers());
+    audit::start(&member, options, &stop);
     let storage = Arc::new(Storage::new(size.is_some(), member.service(), member.workers()));
     let monitor = Monitor::start(address, &storage, Some(&member), options, &stop)?;
     let (routes, applications) = (member.routes(), member.applications());
@@ -127,10 +128,8 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     access::announce(identity.dir(), address);
     sd_notify::notify(&[NotifyState::Ready])?;
 
-    let nbd = nbd.map(|listener| {
-        let storage = Arc::clone(&storage);
-        thread.spawn(nbd::serve_member(listener, member.state(), storage, stop.clone()))
-    });
+    let serve_nbd = |it| nbd::serve_member(it, member.state(), Arc::clone(&storage), stop.clone());
+    let nbd = nbd.map(|listener| thread.spawn(serve_nbd(listener)));
     let custodian = files::start(&identity, &storage, &member, &stop);
     let storage_options =
         StorageOptions { custodian, size, peer_options: peer_options(options, &place) };

@@ -1,7 +1,7 @@
 //! Predicts what a recovery would make of the end of a volume's log. The rules are those of `torus_volume`'s recovery,
 //! and the simulation of the states compares the two.
 
-use torus_blockstore::{BlockRef, PeerId};
+use torus_blockstore::{BlockRef, PeerId, PoolError};
 use torus_distributor::Part;
 use torus_metadata_core::{FeatureLevel, Gap, Volume};
 use torus_volume::{LogNeeds, Services, awaited_for_end};
@@ -71,7 +71,10 @@ impl LogEnd<'_> {
             }
         }
         let awaited = awaited_for_end(&*services.pool, volume, open, |peer| poll.serves_logs(peer));
-        let awaited = awaited.await.map_err(|_| Error::Silence)?;
+        let awaited = awaited.await.map_err(|error| match error {
+            PoolError::Forbidden { .. } => Error::Pool(error),
+            _ => Error::Silence,
+        })?;
         if !awaited.is_empty() {
             count.add_gap(Gap::LastWrites, None, awaited);
             // Cutting the log does not help if an open block cannot be fenced, or if a complete block is unavailable.

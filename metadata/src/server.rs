@@ -72,9 +72,15 @@ impl Metadata for Server {
         let caller = caller(&request);
         let CallRequest { mut call, relay } = request.into_inner();
         let is_older_program = matches!(call, Call::Execute(.., None));
+        access::check_attempt(&self.replica, caller.as_ref(), Privilege::Any)?;
         if let Some(caller) = &caller {
             let state = &self.replica.read().state;
-            access::authorize(state, &with_stored_rights(state, caller), &mut call)?;
+            let allowed = access::authorize(state, &with_stored_rights(state, caller), &mut call);
+            allowed.inspect_err(|_| {
+                self.replica
+                    .outbox
+                    .refuse(caller, access::attempt(state, caller, &call).as_deref());
+            })?;
         }
         let mut reply = self.answer(call, relay).await;
         if let Ok(reply) = &mut reply.result
@@ -106,7 +112,7 @@ impl Metadata for Server {
         let replies = self.backend.watch(from, filter).map(move |mut item| {
             if let Some(caller) = &caller {
                 // Again for each item, as credentials may be revoked. There is one every two seconds.
-                access::check(&replica.read().state, Some(caller), Privilege::Any)?;
+                access::check(&replica, Some(caller), Privilege::Any)?;
                 if let Ok(item) = &mut item {
                     let caller = with_stored_rights(&replica.read().state, caller);
                     access::hide_from_watch(&caller, item);

@@ -325,6 +325,7 @@ async fn keep_time(core: Arc<Core>) {
     loop {
         tokio::time::sleep(TICK).await;
         timers.absence += TICK;
+        timers.ledger += TICK;
         timers.trash += TICK;
         timers.cooling += TICK;
         timers.history += TICK;

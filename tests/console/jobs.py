@@ -38,6 +38,7 @@ def log_in_by_a_link(it: Console, lab: Lab) -> None:
     other = it.page.context.new_page()
     other.goto(url)
     expect(other.locator("#login-error")).to_contain_text("has been used")
+    expect(other.locator("#session")).to_contain_text("Log out admin/")
     other.close()
 
 

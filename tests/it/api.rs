@@ -14,7 +14,7 @@ use crate::monitoring::{http_port, single};
 const BOUND: Duration = Duration::from_secs(60);
 
 /// Sends `METHOD PATH [BODY]`. Returns the status and the JSON.
-fn send(port: u16, headers: &[&str], request: &str) -> (u16, Value) {
+pub(crate) fn send(port: u16, headers: &[&str], request: &str) -> (u16, Value) {
     let mut words = request.splitn(3, ' ');
     let (method, url) =
         (words.next().unwrap(), format!("http://127.0.0.1:{port}/api/v1{}", words.next().unwrap()));

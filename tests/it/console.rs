@@ -11,7 +11,7 @@ use crate::refused::{FAILURE, assert_refused};
 
 const BOUND: Duration = Duration::from_secs(60);
 
-fn curl(port: u16, path: &str, options: &[&str]) -> String {
+pub(crate) fn curl(port: u16, path: &str, options: &[&str]) -> String {
     let url = format!("http://127.0.0.1:{port}{path}");
     run(&tool("curl"), ["--noproxy", "*", "-s", &url].iter().chain(options), BOUND).stdout
 }

@@ -37,6 +37,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("level-11", Part::History),
     ("sacrifices", Part::Sacrifices),
     ("faults", Part::Faults),
+    ("ledger", Part::Ledger),
 ];
 
 /// Each archive in `tests/golden/coded`.
@@ -69,6 +70,7 @@ enum Part {
     History,
     Sacrifices,
     Faults,
+    Ledger,
 }
 
 type Check = fn(&Archive);
@@ -94,6 +96,7 @@ const CHECKS: &[(Part, Check)] = &[
     (Part::History, check_history),
     (Part::Sacrifices, check_sacrifices),
     (Part::Faults, check_faults),
+    (Part::Ledger, check_ledger),
 ];
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -284,6 +287,15 @@ fn check_faults(archive: &Archive) {
     archive.says("--json volume info deserted", "\"cause\": \"evicted\"");
     // The daemon may already have forgotten them, as the archive is older than they are kept.
     archive.says("events", "damage-found");
+}
+
+fn check_ledger(archive: &Archive) {
+    archive.says("client list guest", "(fixed)");
+    archive.says("client review", "No credentials are unconfirmed");
+    let (token, url) = (archive.read("ended-token"), format!("http://{HTTP_ADDRESS}/api/v1/user"));
+    let answer =
+        run(&tool("curl"), ["--noproxy", "*", "-s", "--oauth2-bearer", token.trim(), &url], BOUND);
+    assert!(answer.stdout.contains("wrong or expired"), "{answer}");
 }
 
 fn check_states(archive: &Archive) {

@@ -4,6 +4,7 @@
 //! no crate of the project. `make test` builds the binaries first.
 #![expect(clippy::print_stdout, reason = "tests print what they measured")]
 
+mod access;
 mod admission;
 mod advice;
 mod aging;

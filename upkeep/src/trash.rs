@@ -57,9 +57,7 @@ impl Purger {
         };
         tracing::warn!(name, "purged a deleted volume, because this peer needs its space");
         let change = format!("purge volume {name} (ID {id}) to make room");
-        let user = "peer".to_owned();
-        let host = self.address.clone();
-        let entry = AuditEntry { at_ms: (self.now_ms)(), user, host, change };
+        let entry = AuditEntry::by_peer(&self.address, (self.now_ms)(), change);
         if let Err(error) = metadata.execute(Command::RecordChange(entry)).await {
             tracing::warn!(%error, name, "cannot add the purge to the audit trail");
         }

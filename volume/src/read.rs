@@ -211,9 +211,11 @@ impl StoredRun {
                 {
                     return Err(Error::Damaged { block: self.block });
                 }
-                Err(error @ (PoolError::NoSuchBlock { .. } | PoolError::Damaged { .. }))
-                    if misses < MAX_MISSES =>
-                {
+                Err(
+                    error @ (PoolError::NoSuchBlock { .. }
+                    | PoolError::Damaged { .. }
+                    | PoolError::Forbidden { .. }),
+                ) if misses < MAX_MISSES => {
                     // The map points at it, so it exists. It may be moving between two peers, or be
                     // on a peer that this process does not know yet.
                     tracing::warn!(%error, "cannot read a block; retrying");

@@ -19,7 +19,7 @@ use torus_client::volumes::selection::matches;
 use torus_client::volumes::settings::optional;
 use torus_dial::fingerprint_of;
 use torus_metadata::Privilege::Viewer;
-use torus_metadata::Queries;
+use torus_metadata::{AuditEntry, Queries};
 
 use crate::call::Call;
 use crate::input::{Empty, inputs};
@@ -186,7 +186,8 @@ async fn audit(call: &Call, filter: AuditFilter, _: Empty) -> Result<AuditTrail,
             break;
         }
         after = before + entries.len() as u64;
-        let records = (before + 1..).zip(&entries).map(|(number, entry)| change(number, entry));
+        let records =
+            AuditEntry::numbered(before, &entries).map(|(number, entry)| change(number, entry));
         found
             .extend(records.filter(|it| {
                 it.at_ms >= filter.since_ms && passes(filter.user.as_ref(), &it.user)

@@ -6,10 +6,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
 use torus_client::credentials::VALID;
-use torus_client::records::users::{CredentialsRecord, TokenRecord, credentials, token};
-use torus_client::users::{self, Grant, NewCredentials, RoleName, tokens};
+use torus_client::records::users::{
+    CredentialsRecord, LoginRecord, TokenRecord, credentials, token,
+};
+use torus_client::users::{self, Grant, NewCredentials, RoleName, ledger, tokens};
 use torus_client::{Code, Failure};
-use torus_metadata::Privilege::Viewer;
+use torus_metadata::Privilege::{Any, Viewer};
 use torus_metadata::{Command, TokenId};
 use uuid::Uuid;
 
@@ -39,6 +41,23 @@ pub(super) fn all() -> Vec<Operation> {
             .like("client revoke")
             .like("credentials revoke")
             .calls(revoke),
+        get(
+            "/logins",
+            "list_logins",
+            "List the tokens of this API, and the sessions and links of the console",
+        )
+        .like("client logins")
+        .like("credentials logins")
+        .needs(Viewer)
+        .calls(list_logins),
+        get("/logins/{login}", "get_login", "Show a token, a session or a link")
+            .needs(Viewer)
+            .shows(show_login),
+        delete("/logins/{login}", "revoke_login", "Make a token, a session or a link invalid")
+            .like("client revoke-login")
+            .like("credentials revoke-login")
+            .needs(Any)
+            .calls(revoke_login),
         get("/join-tokens", "list_join_tokens", "List the tokens that let peers join")
             .like("token list")
             .needs(Viewer)
@@ -67,6 +86,11 @@ inputs! {
         token: Uuid,
     }
 
+    struct OfLogin {
+        /// Its ID.
+        login: Uuid,
+    }
+
     struct CredentialsCreation {
         name: String,
         role: RoleName,
@@ -77,6 +101,9 @@ inputs! {
         max_size: Option<Size>,
         /// How long they and their token are valid; by default, ten years.
         ttl_ms: Option<u64>,
+        /// Let them end after that time even if they are in use.
+        #[serde(default)]
+        fixed_end: bool,
     }
 
     struct JoinTokenCreation {
@@ -98,6 +125,7 @@ filters! {
 
 lists! {
     CredentialsList { credentials: CredentialsRecord }
+    Logins { logins: LoginRecord }
     JoinTokens { tokens: TokenRecord }
 }
 
@@ -139,6 +167,12 @@ impl Versioned for CredentialsRecord {
     }
 }
 
+impl Versioned for LoginRecord {
+    fn version(&self) -> Value {
+        json!(self.id)
+    }
+}
+
 impl Versioned for TokenRecord {
     fn version(&self) -> Value {
         json!(self.id)
@@ -150,17 +184,15 @@ async fn caller(call: &Call, _: Empty, _: Empty) -> Result<User, Failure> {
     Ok(User { user: call.caller.to_string(), operations: allowed.map(|it| it.route.id).collect() })
 }
 
-async fn records(call: &Call, name: Option<&str>) -> Result<Vec<CredentialsRecord>, Failure> {
-    let (found, volumes) = (users::list(&call.cluster, name).await?, call.cluster.volumes().await?);
-    Ok(found.iter().map(|it| credentials(it, &volumes)).collect())
-}
-
 async fn list(call: &Call, filter: Filter, _: Empty) -> Result<CredentialsList, Failure> {
-    Ok(filter.paging().cut(records(call, filter.name.as_deref()).await?, |it| it.id)?.into())
+    Ok(filter
+        .paging()
+        .cut(ledger::list_credentials(&call.cluster, filter.name.as_deref()).await?, |it| it.id)?
+        .into())
 }
 
 async fn show(call: &Call, path: OfUser, _: Empty) -> Result<CredentialsRecord, Failure> {
-    match &records(call, Some(&path.user)).await?[..] {
+    match &ledger::list_credentials(&call.cluster, Some(&path.user)).await?[..] {
         [one] => Ok(one.clone()),
         [] => Err(Failure::new(Code::NotFound, "this user has no valid credentials")),
         _ => Err(Failure::new(Code::Ambiguous, "this user has several credentials")
@@ -182,12 +214,16 @@ async fn create(
         max_size: body.max_size.map(Size::bytes).transpose()?,
         role: body.role,
         ttl: body.ttl_ms.map_or(VALID, Duration::from_millis),
+        fixed_end: body.fixed_end,
         output: None,
     };
     let new = users::prepare(&call.cluster, &wanted).await?;
-    let credentials = credentials(&new, &call.cluster.volumes().await?);
+    let credentials = CredentialsRecord {
+        fixed_end: wanted.fixed_end,
+        ..credentials(&new, &call.cluster.volumes().await?)
+    };
     let (id, valid_ms) = (new.id, new.expires_ms - new.created_ms);
-    users::add(&call.cluster, new).await?;
+    users::add_as(&call.cluster, new, &wanted).await?;
     let (pem, token) = signer.sign(id, valid_ms).await?;
     Ok(CreatedCredentials { credentials, secret: Some(Secret { pem, token }) })
 }
@@ -203,13 +239,28 @@ async fn revoke(call: &Call, path: OfUser, _: Empty) -> Result<Revocation, Failu
     users::revoke(&call.cluster, &id.to_string()).await.map(|_| Revocation { open_volumes })
 }
 
+async fn list_logins(call: &Call, filter: Filter, _: Empty) -> Result<Logins, Failure> {
+    let found = ledger::list_logins(&call.cluster, filter.name.as_deref()).await?;
+    Ok(filter.paging().cut(found, |it| it.id)?.into())
+}
+
+async fn show_login(call: &Call, path: OfLogin, _: Empty) -> Result<LoginRecord, Failure> {
+    let found =
+        ledger::list_logins(&call.cluster, None).await?.into_iter().find(|it| it.id == path.login);
+    found.ok_or_else(|| Failure::new(Code::NotFound, "there is no valid login with this ID"))
+}
+
+async fn revoke_login(call: &Call, path: OfLogin, _: Empty) -> Result<Empty, Failure> {
+    ledger::revoke_login(&call.cluster, path.login).await.map(|()| Empty {})
+}
+
 async fn list_tokens(call: &Call, filter: TokenFilter, _: Empty) -> Result<JoinTokens, Failure> {
-    let found = tokens::list(&call.cluster).await?;
-    Ok(filter.paging().cut(found.iter().map(token), |it| it.id)?.into())
+    Ok(filter.paging().cut(ledger::list_join_tokens(&call.cluster).await?, |it| it.id)?.into())
 }
 
 async fn show_token(call: &Call, path: OfToken, _: Empty) -> Result<TokenRecord, Failure> {
-    let found = tokens::list(&call.cluster).await?.iter().map(token).find(|it| it.id == path.token);
+    let found =
+        ledger::list_join_tokens(&call.cluster).await?.into_iter().find(|it| it.id == path.token);
     found.ok_or_else(|| Failure::new(Code::NotFound, "there is no valid token with this ID"))
 }
 

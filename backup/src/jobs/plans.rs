@@ -133,15 +133,41 @@ pub(super) async fn take_snapshots(task: &Task) -> Result<()> {
             agent.tables.update(key, |plan: &mut Plan| plan.last_ms = now).await?;
         }
         for volume in agent.volumes(&ids).await?.iter().filter(|it| it.retired.is_none()) {
-            let own =
+            let named =
                 volume.snapshots.iter().filter(|it| name(it.created_ms).as_ref() == Some(&it.name));
-            agent
-                .drop_snapshots(
-                    volume.id,
-                    plan.expired(own.collect(), |it| plan.time_of(it.created_ms)),
-                )
-                .await?;
+            let made = |it: &&Snapshot| (it.created_ms, it.owner.clone());
+            agent.drop_snapshots(volume.id, expired(&plan, named.collect(), made)).await?;
         }
     }
     task.end(Vec::new(), Vec::new()).await
+}
+
+/// Snapshots from before level 9 have no owner, and neither has a user's imitation. Those expire too, but never take the
+/// place of one that the schedule owns.
+fn expired<T: Copy>(
+    plan: &Plan,
+    named: Vec<T>,
+    made: impl Fn(&T) -> (u64, Option<SnapshotOwner>),
+) -> Vec<T> {
+    let among = |all| plan.expired(all, |it| plan.time_of(made(it).0));
+    let owned = named.iter().copied().filter(|it| made(it).1 == Some(SnapshotOwner::Schedule));
+    let mut expired = among(owned.collect());
+    expired.extend(among(named).into_iter().filter(|it| made(it).1.is_none()));
+    expired
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshots_without_an_owner_expire_but_displace_none() {
+        let plan = Plan::new(Vec::new(), "daily:2".parse().unwrap(), None);
+        // The days of the snapshots, negative for those without an owner.
+        let made = |day: &i64| {
+            (day.unsigned_abs() * 86_400_000, (*day > 0).then_some(SnapshotOwner::Schedule))
+        };
+        assert_eq!(expired(&plan, vec![-1, -2, 3], made), [-1], "after an upgrade");
+        assert_eq!(expired(&plan, vec![1, 2, -8, -9, 3], made), [1, -8], "imitations");
+    }
 }

@@ -1,11 +1,44 @@
-//! What the audit trail says about orders.
+//! What an order would change: the audit trail says that before the work begins, and it decides who may give the order.
 
 use futures::future::LocalBoxFuture;
+use torus_metadata_core::Privilege;
 
 use super::{Answer, BackupRequest};
+use crate::error::Result;
 use crate::{Agent, DayStart, Manifest, Schedule};
 
+/// What an order would do.
+pub struct Intent {
+    /// At least what the order [needs](BackupRequest::needs) by itself.
+    pub needs: Privilege,
+    /// For the audit trail. `None` if it only reads.
+    pub change: Option<String>,
+}
+
 impl Agent {
+    /// Looks up the backups that an order names. Changes nothing.
+    pub fn intent<'a>(&'a self, order: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Intent>> {
+        Box::pin(async move {
+            let named = match order {
+                BackupRequest::Delete(choice) => {
+                    choice.check_exact()?;
+                    self.list(choice).await?.answer
+                }
+                BackupRequest::Prune { choice, keep, is_trial: false } => {
+                    self.prune(choice, keep.as_ref(), true).await?
+                }
+                BackupRequest::Restore { choice, name, .. } => {
+                    self.plan_restore(choice, name.as_deref()).await?.1
+                }
+                _ => Answer::default(),
+            };
+            let deletes = matches!(order, BackupRequest::Delete(_) | BackupRequest::Prune { .. });
+            let is_foreign = named.backups.iter().any(|it| it.cluster != self.global.cluster);
+            let needs = if deletes && is_foreign { Privilege::Admin } else { order.needs() };
+            Ok(Intent { needs, change: self.describe(order, &named).await })
+        })
+    }
+
     /// What an order has changed, for the audit trail.
     pub fn describe<'a>(
         &'a self,
@@ -21,7 +54,11 @@ impl Agent {
             few @ ([_] | [_, _] | [_, _, _]) => {
                 format!("backup {}", few.iter().map(Manifest::name).collect::<Vec<_>>().join(", "))
             }
-            many => format!("{} backups", many.len()),
+            [] => "backups".to_owned(),
+            many => {
+                let names: Vec<_> = many.iter().map(Manifest::name).collect();
+                format!("{} backups ({})", many.len(), names.join(", "))
+            }
         };
         let by_force = |force: &bool| if *force { " by force" } else { "" };
         let copies = |store: &Option<String>| {
@@ -80,6 +117,7 @@ impl Agent {
             | BackupRequest::Verify(_)
             | BackupRequest::PlanRestore { .. }
             | BackupRequest::Probe(_)
+            | BackupRequest::Traffic(..)
             | BackupRequest::Prune { is_trial: true, .. } => return None,
             BackupRequest::Delete(choice) | BackupRequest::Prune { choice, .. } => {
                 format!("delete {backups} from {}", choice.store)

@@ -1,8 +1,11 @@
 //! A store in an S3 bucket.
 
 mod api;
+mod errors;
 mod locks;
 mod versions;
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,6 +17,7 @@ use reqwest::Url;
 use tokio::sync::OnceCell;
 
 use self::api::Api;
+use self::errors::Connector;
 use super::backend::{Backend, REQUEST_TIMEOUT, plain_url, read_version};
 use crate::StoreSettings;
 use crate::error::Cause;
@@ -80,9 +84,15 @@ impl S3 {
             .into_iter()
             .fold(client, ClientOptions::with_root_certificate);
         let endpoint = endpoint.as_str().trim_end_matches('/');
+        let keys = Arc::new(AwsCredential {
+            key_id: id.clone(),
+            secret_key: secret.clone(),
+            token: token.clone(),
+        });
         // With keys, `build` uses no other source of credentials (`aws/builder.rs`).
         let mut builder = AmazonS3Builder::new()
             .with_client_options(client.clone())
+            .with_http_connector(Connector(Arc::clone(&keys)))
             .with_retry(RetryConfig {
                 max_retries: RETRIES,
                 retry_timeout: REQUEST_TIMEOUT / 4,
@@ -110,11 +120,7 @@ impl S3 {
             },
             prefix: path.parts().map(|part| format!("{}/", part.as_ref())).collect(),
             region: region.to_owned(),
-            keys: AwsCredential {
-                key_id: id.clone(),
-                secret_key: secret.clone(),
-                token: token.clone(),
-            },
+            keys,
             options: client,
             client: OnceCell::new(),
         };

@@ -14,6 +14,7 @@ use russh_sftp::client::RawSftpSession;
 use russh_sftp::client::error::Error;
 use russh_sftp::extensions::HardlinkExtension;
 use russh_sftp::protocol::{FileAttributes, OpenFlags, Packet, SftpHandle, StatusCode};
+use torus_base::Foreign;
 
 use super::backend::{Backend, PART, parent};
 use super::object::SIZE_MAX;
@@ -170,7 +171,11 @@ impl Backend for Sftp {
                 _ => io::ErrorKind::Other,
             };
             let advice = "check the free space and the permissions there";
-            return Err(io::Error::new(kind, format!("{}; {advice}", status.error_message)).into());
+            return Err(io::Error::new(
+                kind,
+                format!("{}; {advice}", Foreign::new(&status.error_message)),
+            )
+            .into());
         }
         Ok(written?)
     }

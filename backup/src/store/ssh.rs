@@ -17,6 +17,7 @@ use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
+use torus_base::Foreign;
 
 use super::backend::REQUEST_TIMEOUT;
 use crate::error::Cause;
@@ -117,9 +118,11 @@ impl Session {
             // What it has said until then is the error.
             drop(timeout(Duration::from_secs(1), errors.take(4096).read_to_end(&mut said)).await);
             let said = String::from_utf8_lossy(&said);
-            return Err(
-                format!("ssh failed: {}", said.lines().last().unwrap_or("no answer")).into()
-            );
+            return Err(format!(
+                "ssh failed: {}",
+                Foreign::new(said.lines().last().unwrap_or("no answer"))
+            )
+            .into());
         };
         if ![FSYNC, RENAME].iter().all(|it| version.extensions.contains_key(*it)) {
             return Err(format!("the server lacks {FSYNC} or {RENAME}; use OpenSSH").into());

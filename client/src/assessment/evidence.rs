@@ -64,6 +64,7 @@ impl Evidence {
             backups: Default::default(),
             receivers: Vec::new(),
             credentials: Vec::new(),
+            unconfirmed: 0,
         };
         // A disk that is merely busy still works.
         let faults = store.diagnosis().peers.into_iter();

@@ -41,6 +41,19 @@ pub enum Request {
     Redeem { volume: u64, ticket: Uuid, id: Uuid },
 }
 
+impl Request {
+    /// What the audit trail says if it is refused. `None` for those that programs send just in case.
+    pub fn attempt(&self) -> Option<&'static str> {
+        match self {
+            Self::Join { .. } => Some("join the cluster"),
+            Self::Issue { .. } | Self::Redeem { .. } => Some("get credentials"),
+            Self::Authorities { .. } => Some("get the key of the authority"),
+            Self::Login | Self::Console | Self::ApiToken { .. } => Some("log in"),
+            Self::Administer { .. } | Self::Renew | Self::Outdated => None,
+        }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {

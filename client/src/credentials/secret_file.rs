@@ -1,28 +1,49 @@
 //! Files with secrets, which only their owner may read.
 
-use std::fs::{self, File};
+use std::collections::BTreeSet;
+use std::fs::{self, File, Metadata};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::unistd::{getegid, getgroups};
+use parking_lot::Mutex;
 use torus_dial::{Authority, small_file};
+use torus_host::output;
 
 /// Reads a text file. Fails if other users can read it too.
 pub fn read(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     // First, so that nobody is told to change the mode of a device or a disk image.
     let text = small_file::text_from(&file)?;
-    let found = file.metadata()?;
-    // In a pod with fsGroup, kubelet gives each file of a secret to that group, read-only (Kubernetes, `pkg/volume/volume_linux.go`).
-    let is_of_pod = found.mode() & 0o777 == 0o440
-        && getgroups()?.into_iter().chain([getegid()]).any(|it| it.as_raw() == found.gid());
-    if found.mode() & 0o077 != 0 && !is_of_pod {
+    if is_exposed(&file.metadata()?)? {
         let text = "it is secret, but other users have access to it; run 'chmod 600' on it";
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
     Ok(text)
+}
+
+/// For the files that earlier versions have accepted with any mode. Warns once for each.
+pub(crate) fn warn_if_exposed(path: &Path) {
+    static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    // Whoever reads the file reports an error.
+    let found = fs::metadata(path).ok().filter(Metadata::is_file);
+    if found.is_some_and(|it| is_exposed(&it).unwrap_or(false))
+        && WARNED.lock().insert(path.to_owned())
+    {
+        let path = path.display();
+        output::print_error(&format!(
+            "Warning: other users have access to the secret in {path}; run 'chmod 600' on it\n"
+        ));
+    }
+}
+
+fn is_exposed(file: &Metadata) -> io::Result<bool> {
+    // In a pod with fsGroup, kubelet gives each file of a secret to that group, read-only (Kubernetes, `pkg/volume/volume_linux.go`).
+    let is_of_pod = file.mode() & 0o777 == 0o440
+        && getgroups()?.into_iter().chain([getegid()]).any(|it| it.as_raw() == file.gid());
+    Ok(file.mode() & 0o077 != 0 && !is_of_pod)
 }
 
 /// Reads the keys of a cluster, of which there is at least one.

@@ -138,7 +138,10 @@ fn of_volume(error: &VolumeError) -> Option<Code> {
         | VolumeError::WentBack
         | VolumeError::Busy
         | VolumeError::Scattered => Code::Conflict,
-        VolumeError::Forbidden { .. } => Code::Forbidden,
+        VolumeError::Forbidden { .. }
+        | VolumeError::Read { source: torus_blockstore::PoolError::Forbidden { .. }, .. } => {
+            Code::Forbidden
+        }
         VolumeError::Peers { .. } | VolumeError::NotStored { .. } => Code::Unavailable,
         VolumeError::Damaged { .. } | VolumeError::HistoryGap => Code::Damaged,
         VolumeError::NoSpace => Code::NoSpace,

@@ -54,7 +54,7 @@ impl From<Value> for Post {
 impl Format {
     pub(super) fn posts(self, message: &Message, routing_key: Option<&str>) -> Vec<Post> {
         match self {
-            Self::Json => vec![json!(message).into()],
+            Self::Json => vec![plain_json(message)],
             Self::Alertmanager => vec![alertmanager(message)],
             Self::Ntfy => vec![ntfy(message)],
             Self::Gotify => vec![gotify(message)],
@@ -63,6 +63,15 @@ impl Format {
             Self::PagerDuty => pagerduty(message, routing_key),
         }
     }
+}
+
+/// Slack and Mattermost show `text` as markup. Links and mentions of Slack begin with `<` ("Formatting message text" in its
+/// API documentation), and Mattermost has those of Markdown, and `@NAME`.
+fn plain_json(message: &Message) -> Post {
+    let mut body = json!(message);
+    body["text"] =
+        message.text.replace('<', "&lt;").replace("](", "] (").replace(" @", " @\u{200b}").into();
+    body.into()
 }
 
 /// Source: `docs/alerts_api.md` of prometheus/alertmanager. Labels identify an alert, and it expires unless it is repeated.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::Serialize;
 use torus_dial::{Access, Duty, Role, User};
-use torus_metadata::{AuditEntry, IssuedCredentials, Token, Volume};
+use torus_metadata::{AuditEntry, IssuedCredentials, Login, LoginId, Token, Volume};
 use uuid::Uuid;
 
 use crate::declare::record;
@@ -16,6 +16,7 @@ use crate::status::events::Event;
 #[serde(untagged)]
 pub enum UserResult {
     Credentials { credentials: Vec<CredentialsRecord> },
+    Logins { logins: Vec<LoginRecord> },
     Recovered { id: Uuid, file: String },
     Revoked { id: Uuid, open_volumes: Vec<String> },
     LoggedIn { password: String },
@@ -44,6 +45,12 @@ record! {
         volumes: String = rights(&issued.user, volumes),
         created_ms: u64 = issued.created_ms,
         expires_ms: u64 = issued.expires_ms,
+        /// When they were last used, to about an hour.
+        used_ms: Option<u64> = None,
+        /// Whether they end at `expires_ms` even if they are in use.
+        fixed_end: bool = false,
+        /// Whether they may have been revoked before the metadata was restored.
+        unconfirmed: bool = false,
     }
 }
 
@@ -52,12 +59,29 @@ record! {
         id: Uuid = token.id.0,
         expires_ms: u64 = token.expires_ms,
         uses: u32 = token.uses,
+        used_ms: Option<u64> = None,
+    }
+}
+
+record! {
+    pub fn login(id: LoginId, login: &Login, user: &User, used_ms: Option<u64>) -> LoginRecord {
+        id: Uuid = id.0,
+        /// `token`, `session` or `link`.
+        kind: &'static str = login.kind.name(),
+        user: String = user.to_string(),
+        /// The ID of the credentials whose rights it has.
+        credentials: Uuid = login.credentials.0,
+        created_ms: u64 = login.created_ms,
+        expires_ms: u64 = login.expires_ms,
+        /// When it was last used, to about an hour.
+        used_ms: Option<u64> = used_ms,
     }
 }
 
 record! {
     pub fn change(number: u64, entry: &AuditEntry) -> ChangeRecord {
         number: u64 = number,
+        id: Option<Uuid> = entry.id.map(|id| id.0),
         at_ms: u64 = entry.at_ms,
         user: String = entry.user.clone(),
         host: String = entry.host.clone(),

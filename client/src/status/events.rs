@@ -37,7 +37,7 @@ impl Events {
             subject,
             message,
         };
-        let change = |AuditEntry { at_ms, user, host, change }| {
+        let change = |AuditEntry { at_ms, user, host, change, .. }| {
             let message = format!("{change}, by {user} at {host}");
             Event {
                 at_ms,

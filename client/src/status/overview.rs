@@ -39,6 +39,8 @@ pub struct Store {
     pub receivers: Vec<Row<Receiver>>,
     /// Those that are not revoked, if the user may list them.
     pub credentials: Vec<IssuedCredentials>,
+    /// How many of them may have been revoked before the metadata was restored.
+    pub unconfirmed: usize,
     /// Empty without a leader, and until all peers are upgraded.
     pub symptoms: HealthReports,
 }
@@ -85,17 +87,25 @@ impl Overview {
             *symptoms = ask_voters(&metadata.peers, &group, |it| it.state.is_running()).await;
         }
         let is_old = cluster.is_stale || is_silent;
-        let store = read.map(|(metadata, statuses, backups, receivers, credentials, symptoms)| {
-            let peers = Peers::with_symptoms(&metadata, &group, &statuses, &symptoms);
-            Store { metadata, peers, backups, receivers, credentials, symptoms }
-        });
+        let store = read.map(
+            |(metadata, statuses, backups, receivers, (credentials, unconfirmed), symptoms)| {
+                let peers = Peers::with_symptoms(&metadata, &group, &statuses, &symptoms);
+                Store { metadata, peers, backups, receivers, credentials, unconfirmed, symptoms }
+            },
+        );
         Ok(Self { group, store, is_old, is_silent })
     }
 }
 
 /// What a [`Store`] is made of.
-type Parts =
-    (Metadata, Statuses, BackupStatus, Vec<Row<Receiver>>, Vec<IssuedCredentials>, HealthReports);
+type Parts = (
+    Metadata,
+    Statuses,
+    BackupStatus,
+    Vec<Row<Receiver>>,
+    (Vec<IssuedCredentials>, usize),
+    HealthReports,
+);
 
 async fn read(cluster: &Cluster) -> Result<Parts, Failure> {
     let metadata = Metadata::read(cluster).await?;
@@ -109,14 +119,14 @@ async fn read(cluster: &Cluster) -> Result<Parts, Failure> {
         statuses(&metadata),
         BackupStatus::read(cluster, &metadata.volumes),
         notify::visible(cluster),
-        cluster.query(Queries::credentials),
+        cluster.query(Queries::credentials_to_confirm),
         symptoms
     );
     let mut credentials = match credentials {
-        Err(failure) if failure.code() == Code::Forbidden => Vec::new(),
+        Err(failure) if failure.code() == Code::Forbidden => Default::default(),
         listed => listed?,
     };
-    credentials.retain(|it| !it.is_revoked);
+    credentials.0.retain(|it| !it.is_revoked);
     Ok((metadata, statuses, backups?, receivers?, credentials, symptoms?))
 }
 

@@ -184,6 +184,8 @@ pub enum ProblemCode {
     CredentialsExpired,
     /// The credentials of a user expire soon, as no program renews them.
     CredentialsExpiring,
+    /// Credentials may have been revoked before the metadata was restored.
+    CredentialsUnconfirmed,
 }
 
 #[derive(

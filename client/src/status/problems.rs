@@ -80,6 +80,7 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
     problems.extend(files::of_files(group));
     problems.extend(workers::of_workers(group));
     problems.extend(expiry::of_all(group, store.map_or(&[], |store| &store.credentials)));
+    problems.extend(store.and_then(|store| expiry::of_unconfirmed(store.unconfirmed)));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
     problems
 }

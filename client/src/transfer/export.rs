@@ -11,7 +11,7 @@ use clap::Args;
 use destination::Destination;
 use futures::TryStreamExt;
 use tokio::time::sleep;
-use torus_metadata::Snapshot;
+use torus_metadata::{Command, FeatureLevel, Snapshot};
 use torus_volume::{OpenError, Volume};
 
 use crate::clock::now_ms;
@@ -59,6 +59,7 @@ pub async fn run(
     let place = OutputPath::check(&arguments.file, arguments.force)?;
     plan.set_volume(cluster.volume_name(plan.source.volume()).await?);
     let header = plan.header(cluster).await?;
+    plan.record(cluster).await?;
     let connection = cluster.connect_for_blocks().await?;
     let opened = stop.run_until_cancelled(plan.open(&connection));
     let (to, from) = opened.await.ok_or_else(interrupted)??;
@@ -151,6 +152,20 @@ impl Selection {
             return Err(Failure::usage(format!("{volume}@{} is not older than {name}", from.name)));
         }
         Ok(Header { volume, to: moment(&to), from: from.as_ref().map(moment) })
+    }
+
+    /// Adds the export to the audit trail.
+    async fn record(&self, cluster: &Cluster) -> Result<(), Failure> {
+        if cluster.check_level(FeatureLevel::AUDIT).await?.is_err() {
+            return Ok(());
+        }
+        let (volume, snapshot) = match &self.source {
+            Source::Snapshot(name) => {
+                snapshots::find(cluster, name).await.map(|(volume, it)| (volume, Some(it.id)))?
+            }
+            Source::Volume(name) => (cluster.volume(name).await?, None),
+        };
+        cluster.execute(Command::RecordExport(volume.id, snapshot)).await.map(drop)
     }
 
     async fn open(&self, connection: &Connection) -> Result<(Volume, Option<Volume>), Failure> {

@@ -45,6 +45,10 @@ impl OutputPath {
 
     /// Opens the output; `None` instead of a new file is the standard output.
     pub fn create(self) -> Result<(Option<NewFile>, File), OutputError> {
+        self.open(false)
+    }
+
+    fn open(self, is_secret: bool) -> Result<(Option<NewFile>, File), OutputError> {
         match self {
             Self::Output => {
                 let output = io::stdout().as_fd().try_clone_to_owned();
@@ -53,6 +57,7 @@ impl OutputPath {
             Self::File { path, replace } => {
                 // The new file gets the permissions of the one that it replaces.
                 let mode = fs::metadata(&path).map_or(0o666, |it| it.permissions().mode() & 0o777);
+                let mode = if is_secret { mode & 0o600 } else { mode };
                 let mut builder = tempfile::Builder::new();
                 let builder =
                     builder.prefix(".torusctl-").permissions(Permissions::from_mode(mode));
@@ -67,8 +72,9 @@ impl OutputPath {
         }
     }
 
+    /// Only its owner may read a new file.
     pub fn write_whole(self, bytes: &[u8]) -> Result<(), Failure> {
-        let (new, mut file) = self.create()?;
+        let (new, mut file) = self.open(true)?;
         let written = file.write_all(bytes);
         match new {
             None => Ok(written.map_err(OutputError::Output)?),
@@ -165,7 +171,10 @@ mod tests {
         let path = folder.path().join("disk.img");
         fs::write(&path, "mine").unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-        OutputPath::check(&path, true).unwrap().write_whole(b"new").unwrap();
+        OutputPath::check(&path, true).unwrap().create().unwrap().0.unwrap().keep().unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
+        OutputPath::check(&path, true).unwrap().write_whole(b"secret").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 

@@ -30,6 +30,9 @@ pub struct NewCredentials {
     /// How long they are valid, like 90days
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10years")]
     pub ttl: Duration,
+    /// Let them end after --ttl even if they are in use; otherwise each renewal extends them
+    #[arg(long, requires = "ttl")]
+    pub fixed_end: bool,
     /// The file [default: NAME.pem]
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,

@@ -7,22 +7,17 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{Request, State};
-use axum::http::header::{
-    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY,  WWW_AUTHENTICATE,
-};
-use axum::http::{HeaderName, StatusCode};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use torus_api::refusal;
 use torus_client::Code;
-use torus_client::clock::now_ms;
-use torus_dial::{Caller, User};
+use torus_dial::Caller;
 use torus_metadata::Privilege;
-use uuid::Uuid;
 
 use super::visitor::{Path, Visitor};
-use crate::access::Access;
-use crate::login::Login;
+use crate::access::{Access, LoggedIn};
 
 const NEEDS_TLS: &str = "Other hosts need TLS and a login for this page: start torusd with --http-tls DIR, open \
     https:// in place of http://, and run 'torusctl console' for a link that logs you in.\n";
@@ -36,17 +31,18 @@ pub(super) async fn of_page(
     request: Request,
     next: Next,
 ) -> Response {
-    let may_look = |access: &Access, request: &Request| {
-        user_of(access, request)
-            .is_some_and(|(id, user)| access.users.check(id, &user, Privilege::Viewer).is_ok())
-    };
     match access {
         _ if visitor.path == Path::Local => {}
         None => return (StatusCode::FORBIDDEN, NO_LOGINS).into_response(),
-        Some(_) if visitor.path == Path::Exposed => return (StatusCode::FORBIDDEN, NEEDS_TLS).into_response(),
-        Some(access) if request.uri().path().ends_with(".json") && !may_look(&access, &request) => {
-            let text = "Log in with the password that 'torusctl login' prints.\n";
-            return (StatusCode::UNAUTHORIZED, BEARER, text).into_response();
+        Some(_) if visitor.path == Path::Exposed => {
+            return (StatusCode::FORBIDDEN, NEEDS_TLS).into_response();
+        }
+        Some(access) if request.uri().path().ends_with(".json") => {
+            let login = logged_in(&access, visitor, request.headers()).await;
+            if !login.is_some_and(|it| Privilege::Viewer.is_held_by(&it.user.1)) {
+                let text = "Log in with the password that 'torusctl login' prints.\n";
+                return (StatusCode::UNAUTHORIZED, BEARER, text).into_response();
+            }
         }
         Some(_) => {}
     }
@@ -62,7 +58,7 @@ pub(super) async fn of_api(
     next: Next,
 ) -> Response {
     let forbidden = |why| refusal(StatusCode::FORBIDDEN, Code::Forbidden, why);
-    let user = match access.map(|access| user_of(&access, &request)) {
+    let user = match access {
         None if visitor.path == Path::Local && request.method().is_safe() => None,
         None => {
             return forbidden(
@@ -75,26 +71,31 @@ pub(super) async fn of_api(
                 "other hosts need TLS: start torusd with --http-tls DIR, and use https://",
             );
         }
-        Some(Some(user)) => Some(Arc::new(user)),
-        Some(None) => {
+        Some(access) => {
             let why = "the token is missing, wrong or expired: send what 'torusctl login' prints \
                        as 'Authorization: Bearer TOKEN'";
-            return (BEARER, refusal(StatusCode::UNAUTHORIZED, Code::Forbidden, why))
-                .into_response();
+            let Some(login) = logged_in(&access, visitor, request.headers()).await else {
+                return (BEARER, refusal(StatusCode::UNAUTHORIZED, Code::Forbidden, why))
+                    .into_response();
+            };
+            Some(login.user)
         }
     };
     request.extensions_mut().insert(Caller { user, address: visitor.address });
     next.run(request).await
 }
 
-fn user_of(access: &Access, request: &Request) -> Option<(Uuid, User)> {
-    let token = header(request, AUTHORIZATION).rsplit(' ').next()?;
-    let login = access.authorities.all().iter().find_map(|it| Login::parse(it, token))?;
-    let (user, now_ms) = (access.users.owner(login.credentials)?, now_ms());
-    login.announce_end(&user, now_ms);
-    login.is_valid(now_ms).then_some((login.credentials, user))
-}
-
-fn header(request: &Request, name: HeaderName) -> &str {
-    request.headers().get(name).and_then(|it| it.to_str().ok()).unwrap_or_default()
+/// Notes a secret that is wrong as a refusal.
+pub(super) async fn logged_in(
+    access: &Access,
+    visitor: Visitor,
+    headers: &HeaderMap,
+) -> Option<LoggedIn> {
+    let secret = headers.get(AUTHORIZATION)?.to_str().ok()?.rsplit(' ').next()?;
+    let login = access.check_login(secret).await;
+    if login.is_none() {
+        let stranger = Caller { user: None, address: visitor.address };
+        access.users.outbox().refuse(&stranger, Some("use a token that is not valid"));
+    }
+    login
 }

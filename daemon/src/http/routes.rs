@@ -10,13 +10,11 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
-use torus_client::clock::now_ms;
 use torus_client::status::trends::Span;
 use torus_metadata::Observer;
 
-use super::{files, guards};
+use super::{files, guards, sessions};
 use crate::access::Access;
-use crate::login;
 use crate::monitor::Monitor;
 use crate::storage::StoreState;
 
@@ -33,7 +31,8 @@ pub(super) fn all(monitor: Arc<Monitor>, api: Router, access: Option<Arc<Access>
         console = console.route(path, file(kind, text));
     }
     console
-        .route("/login", post(log_in).with_state(access.clone()))
+        .route("/login", post(sessions::log_in).with_state(access.clone()))
+        .route("/logout", post(sessions::log_out).with_state(access.clone()))
         .route("/page.json", get(page))
         .route("/charts/{span}/page.json", get(charts))
         .route("/volumes/{name}/page.json", get(volume_page))
@@ -49,17 +48,6 @@ async fn description() -> Response {
     static TEXT: LazyLock<Bytes> =
         LazyLock::new(|| format!("{:#}\n", torus_api::description()).into());
     json(Some(TEXT.clone()))
-}
-
-/// Exchanges the code of a link for a password.
-async fn log_in(State(access): State<Option<Arc<Access>>>, code: String) -> Response {
-    let redeem = |access: Arc<Access>| {
-        let credentials = access.links.redeem(&code, now_ms())?;
-        Some(login::password(&access.authorities, credentials))
-    };
-    let refusal = "This link has been used, has expired, or is for another daemon. 'torusctl console' \
-                   prints a new one.\n";
-    access.and_then(redeem).ok_or((StatusCode::FORBIDDEN, refusal)).into_response()
 }
 
 async fn charts(State(monitor): State<Arc<Monitor>>, Path(span): Path<Span>) -> Response {

@@ -56,7 +56,9 @@ impl Server {
             let (this, close) = (Arc::clone(&self), stop.child_token());
             let (id, evicted) = self.connections.lock().add(peer, close.clone());
             tokio::spawn(async move {
-                if let Some(Err(error)) = close.run_until_cancelled(this.serve(id, stream, peer)).await {
+                if let Some(Err(error)) =
+                    close.run_until_cancelled(this.serve(id, stream, peer)).await
+                {
                     tracing::debug!(%error, "an HTTP connection failed");
                 }
                 this.connections.lock().remove(id);
@@ -82,7 +84,8 @@ impl Server {
             Some(tls) => timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??,
             None => Box::new(stream),
         };
-        let (routes, (busy, changes)) = (TowerToHyperService::new(self.routes.clone()), watch::channel(false));
+        let (routes, (busy, changes)) =
+            (TowerToHyperService::new(self.routes.clone()), watch::channel(false));
         let set_busy = &|is_busy| {
             self.connections.lock().set_busy(id, is_busy);
             busy.send_replace(is_busy);

@@ -25,9 +25,18 @@ pub(super) enum Path {
 
 impl Visitor {
     /// `peer` is the other end of the connection. `proxies` is `--trusted-proxy`.
-    pub(super) fn new(peer: IpAddr, has_tls: bool, headers: &HeaderMap, proxies: &[IpAddr]) -> Self {
+    pub(super) fn new(
+        peer: IpAddr,
+        has_tls: bool,
+        headers: &HeaderMap,
+        proxies: &[IpAddr],
+    ) -> Self {
         // A proxy appends to what the visitor has sent, so only the end of a list is true.
-        let last = |name| Some(headers.get_all(name).iter().next_back()?.to_str().ok()?.rsplit(',').next()?.trim());
+        let last = |name| {
+            Some(
+                headers.get_all(name).iter().next_back()?.to_str().ok()?.rsplit(',').next()?.trim(),
+            )
+        };
         let is_forwarded = FORWARDED.iter().any(|name| headers.contains_key(*name));
         if is_forwarded && proxies.contains(&peer) {
             let address = last(FORWARDED[0]).and_then(|it| it.parse::<IpAddr>().ok());
@@ -59,7 +68,8 @@ mod tests {
     fn judge(request: &str, proxies: &[IpAddr]) -> String {
         let words: Vec<_> = request.split(' ').collect();
         let pairs = words.iter().filter_map(|word| word.split_once('='));
-        let headers = pairs.map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap()));
+        let headers = pairs
+            .map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap()));
         let Visitor { address, path } =
             Visitor::new(words[0].parse().unwrap(), words[1] == "tls", &headers.collect(), proxies);
         format!("{path:?} {address}")

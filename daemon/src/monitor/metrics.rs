@@ -119,7 +119,7 @@ impl Collector for Metrics {
             let mut to =
                 to.encode_descriptor(name, &format!("{}.", family.help), unit.as_ref(), kind)?;
             for (values, value) in &family.samples {
-                // The encoder escapes nothing. Names, labels and addresses have no quotes.
+                // The encoder escapes the values (prometheus-client 0.26).
                 let labels: Vec<_> =
                     family.keys.iter().copied().zip(values.iter().map(String::as_str)).collect();
                 match labels.is_empty() {

@@ -100,6 +100,11 @@ impl<S: Side> TlsReader<S> {
     pub fn authority(&self) -> Option<Uuid> {
         self.certificates.last().map(|it| fingerprint_of(it))
     }
+
+    /// When the certificate of the other side is valid.
+    pub fn lifetime(&self) -> Option<crate::expiry::Lifetime> {
+        crate::expiry::Lifetime::of_certificate(self.certificates.first()?)
+    }
 }
 
 impl<S: Side> AsyncRead for TlsReader<S> {

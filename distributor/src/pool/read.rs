@@ -154,6 +154,7 @@ impl BlockRead {
     }
 
     async fn run(mut self) -> Result<(PeerId, Bytes), PoolError> {
+        let mut refusals = 0;
         while !self.replies.is_empty() {
             tokio::select! {
                 biased;
@@ -166,6 +167,10 @@ impl BlockRead {
                         return Ok((peer, data));
                     }
                     Err(PeerError::Refused(Refusal::InPieces)) if !self.has_searched => self.search(peer),
+                    Err(PeerError::Refused(Refusal::Forbidden)) => {
+                        refusals += 1;
+                        self.try_next();
+                    }
                     Err(error) => {
                         self.record_failure(peer, &error);
                         self.try_next();
@@ -181,6 +186,8 @@ impl BlockRead {
         }
         let Self { block, silent, damaged, .. } = self;
         Err(match (silent.is_empty(), damaged.is_empty()) {
+            // One peer may not know yet of a volume that the user has just created.
+            _ if refusals > silent.len() => PoolError::Forbidden { block },
             (false, _) => PoolError::Unavailable { block, silent },
             (true, false) => PoolError::Damaged { block, peers: damaged },
             (true, true) => PoolError::NoSuchBlock { block },

@@ -1,6 +1,7 @@
 //! The rights of users, as the metadata knows them. The data protocol asks [`ConnectedUser`].
 
 mod commands;
+mod outbox;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,13 +11,14 @@ use torus_blockstore::VolumeId;
 use torus_dial::{Access, Caller, Duty, Quota, User};
 use uuid::Uuid;
 
-pub use self::commands::{admit, may_execute};
+pub use self::commands::{admit, describe, may_execute};
+pub use self::outbox::AuditOutbox;
 use crate::clock::now_ms;
-use crate::model::{Privilege, Tenancy, Volume};
+use crate::model::{AccessId, CredentialsId, End, Privilege, Tenancy, Term, Volume};
 use crate::replica::Replica;
 use crate::state::State;
 
-/// Knows whose credentials were revoked.
+/// Knows whose credentials are valid.
 #[derive(Clone)]
 pub struct Users(Arc<Replica>);
 
@@ -41,14 +43,44 @@ impl Users {
     /// The user of [valid](Self::are_valid) credentials.
     pub fn owner(&self, id: Uuid) -> Option<User> {
         let state = &self.0.read().state;
-        let valid =
-            state.find_credentials(id).filter(|it| !it.is_revoked && it.expires_ms > now_ms());
+        let valid = state
+            .find_credentials(id)
+            .filter(|it| state.has_valid_credentials(id) && it.expires_ms > now_ms());
         valid.map(|it| it.user.clone())
     }
 
     /// Fails if the user with these credentials lacks a privilege. All services of a daemon ask here.
     pub fn check(&self, id: Uuid, user: &User, needs: Privilege) -> Result<(), Forbidden> {
-        check_user(&self.0.read().state, id, user, needs)
+        self.0.check_user(id, user, needs)
+    }
+
+    /// The term of a record, as far as this member knows.
+    pub fn term(&self, id: AccessId) -> Option<Term> {
+        self.0.read().state.term(id).copied()
+    }
+
+    pub fn has_record(&self, id: Uuid) -> bool {
+        self.0.read().state.find_credentials(id).is_some()
+    }
+
+    /// Whether a certificate without a record is valid, and gets one.
+    pub fn takes_unknown(&self) -> bool {
+        self.0.read().state.takes_unknown()
+    }
+
+    /// Lets credentials without a record in, or ends that. It is for the time in which this member cannot catch up.
+    pub fn set_provisional(&self, id: Uuid, is_provisional: bool) {
+        let mut all = self.0.provisional.lock();
+        _ = if is_provisional { all.insert(id) } else { all.remove(&id) };
+    }
+
+    pub fn is_provisional(&self, id: Uuid) -> bool {
+        self.0.provisional.lock().contains(&id)
+    }
+
+    /// What this daemon has yet to add to the audit trail.
+    pub fn outbox(&self) -> &AuditOutbox {
+        &self.0.outbox
     }
 
     /// A user who has connected with these credentials.
@@ -58,19 +90,19 @@ impl Users {
 }
 
 impl ConnectedUser {
-    /// Whether the credentials were revoked, as far as this member knows.
+    /// Whether the credentials are no longer valid, as far as this member knows.
     pub fn is_revoked(&self) -> bool {
-        let state = &self.users.0.read().state;
+        let ((id, user), replica) = (&*self.credentials, &self.users.0);
+        let state = &replica.read().state;
         let revision = state.revision().0;
         // This is asked for every request.
         if self.valid_at.load(Ordering::Relaxed) == revision {
             return false;
         }
-        let is_revoked = is_revoked(state, self.credentials.0);
-        if !is_revoked {
+        if state.has_valid_credentials(*id) {
             self.valid_at.store(revision, Ordering::Relaxed);
         }
-        is_revoked
+        replica.check_in(state, *id, user, Privilege::Any).is_err()
     }
 
     /// Whether the user may use a volume.
@@ -87,7 +119,16 @@ impl ConnectedUser {
     /// The user's part in a CSI driver. `None` if the credentials were revoked.
     pub fn duty(&self) -> Option<Duty> {
         let state = &self.users.0.read().state;
-        state.find_credentials(self.credentials.0).filter(|it| !it.is_revoked)?.user.duty
+        state
+            .find_credentials(self.credentials.0)
+            .filter(|it| state.has_valid_credentials(it.id))?
+            .user
+            .duty
+    }
+
+    /// Whether the user may see the whole cluster.
+    pub fn is_viewer(&self) -> bool {
+        Privilege::Viewer.is_held_by(&self.credentials.1)
     }
 
     /// Whether there are volumes that the user may not use.
@@ -101,6 +142,18 @@ impl ConnectedUser {
 pub enum Forbidden {
     #[error("the credentials of {user} were revoked")]
     Revoked { user: String },
+    #[error(
+        "the credentials of {user} have expired; an admin creates new ones with 'torusctl client create NAME'"
+    )]
+    Expired { user: String },
+    #[error(
+        "the credentials of {user} ended with their authority; an admin creates new ones with 'torusctl client create NAME'"
+    )]
+    Superseded { user: String },
+    #[error(
+        "the cluster has no record of the credentials of {user}; an admin creates new ones with 'torusctl client create NAME'"
+    )]
+    Unknown { user: String },
     #[error("{user} may not do this; ask an admin of the cluster")]
     NotAllowed { user: String },
 }
@@ -135,18 +188,49 @@ pub fn controls(user: &User, volume: &Volume) -> bool {
     user.duty == Some(Duty::Controller) && volume.tenancy.as_ref().is_some_and(is_named)
 }
 
-/// Fails if the credentials were revoked, or the user lacks the privilege.
+impl Replica {
+    /// Fails if the credentials are not valid, or the user lacks the privilege.
+    pub fn check_user(&self, id: Uuid, user: &User, needs: Privilege) -> Result<(), Forbidden> {
+        self.check_in(&self.read().state, id, user, needs)
+    }
+
+    fn check_in(
+        &self,
+        state: &State,
+        id: Uuid,
+        user: &User,
+        needs: Privilege,
+    ) -> Result<(), Forbidden> {
+        if state.needs_record(id) && !self.provisional.lock().contains(&id) {
+            return Err(Forbidden::Unknown { user: user.to_string() });
+        }
+        check_user(state, id, user, needs)
+    }
+}
+
+impl State {
+    /// Whether these credentials have no record, and are invalid without one.
+    pub(crate) fn needs_record(&self, id: Uuid) -> bool {
+        self.find_credentials(id).is_none()
+            && !self.takes_unknown()
+            && !CredentialsId(id).is_of_key_holder()
+    }
+}
+
+/// Fails if the record of the credentials has ended, or the user lacks the privilege. [`Replica::check_user`] also
+/// demands that there is a record.
 pub fn check_user(state: &State, id: Uuid, user: &User, needs: Privilege) -> Result<(), Forbidden> {
-    if is_revoked(state, id) {
-        return Err(Forbidden::Revoked { user: user.to_string() });
+    if state.find_credentials(id).is_some() && !state.has_valid_credentials(id) {
+        let user = user.to_string();
+        return Err(match state.term(AccessId::credentials(id)).and_then(|term| term.end) {
+            Some(End::Expired) => Forbidden::Expired { user },
+            Some(End::Superseded) => Forbidden::Superseded { user },
+            Some(End::Revoked) | None => Forbidden::Revoked { user },
+        });
     }
     if needs.is_held_by(user) { Ok(()) } else { Err(forbidden(user)) }
 }
 
 pub fn forbidden(user: &User) -> Forbidden {
     Forbidden::NotAllowed { user: user.to_string() }
-}
-
-fn is_revoked(state: &State, id: Uuid) -> bool {
-    state.find_credentials(id).is_some_and(|known| known.is_revoked)
 }

@@ -40,6 +40,7 @@ pub mod state;
 pub use access::{ConnectedUser, Forbidden, Users};
 pub use clock::now_ms;
 pub use machine::backup::{Backup, BackupError, BackupInfo};
+pub use model::{AccessId, End, Ledger, Login, LoginId, LoginKind, Term};
 pub use model::{
     Activity, Answer, Applied, AuditEntry, AuthorityId, BlockForm, Candidates, Classes, Coding,
     Command, Compaction, ContentVersion, Cooling, Counters, Domains, Event, EventKind,
@@ -55,13 +56,13 @@ pub use model::{
     deciding_layouts, drop_while_enough, failing_machines, final_name, heal, host_of, layouts,
     machines, majority, obstacle, spare_domains, temporary_name,
 };
+pub use model::{AuditId, CredentialsId, Disconnect, FaultLog, Faults, LostClient, SessionOrigin};
 pub use model::{
     Census, Findings, Gap, Home, HomePolicy, Loss, LostLog, LostPart, LostRange, Margin,
     StoreReport, VolumeState, WriterSite,
 };
 pub use model::{Clock, History, Past, Point, Privilege, Replay, Shortening, Span, SpanLog};
 pub use model::{ClusterSetting, DryRun, Effect, Force, Objection, ObjectionKind, Sacrifices};
-pub use model::{CredentialsId, Disconnect, FaultLog, Faults, LostClient, SessionOrigin};
 pub use service::error::Error;
 pub use service::follow::follow;
 pub use service::queries::Queries;

@@ -2,6 +2,7 @@
 
 mod activity;
 mod admission;
+mod audit;
 mod classes;
 mod cluster_settings;
 mod coding;
@@ -19,6 +20,7 @@ mod history;
 mod home;
 mod homing;
 mod importing;
+mod ledger;
 mod level;
 mod limits;
 mod loss;
@@ -50,6 +52,7 @@ pub use self::activity::{
     Operation, Path, Reading, Report, Requests, Scrub, Stopwatch, VolumeActivity,
 };
 pub use self::admission::{DryRun, Effect};
+pub use self::audit::{AuditEntry, AuditId};
 pub use self::classes::{Classes, Cooling, Mark};
 pub use self::cluster_settings::ClusterSetting;
 pub use self::coding::{Candidates, Coding};
@@ -72,6 +75,7 @@ pub use self::healing::{
 pub use self::history::{History, Past, Point, Replay, Shortening};
 pub use self::home::{Home, HomePolicy, WriterSite};
 pub use self::importing::{final_name, temporary_name};
+pub use self::ledger::{AccessId, End, Ledger, Login, LoginId, LoginKind, Term};
 pub(crate) use self::level::{level_of_credentials, level_with_settings};
 pub use self::limits::Limits;
 pub use self::loss::{Loss, LostLog, LostPart, LostRange};
@@ -217,22 +221,6 @@ pub struct IssuedCredentials {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct AuthorityId(#[cbor(n(0), with = "torus_blockstore::uuid_bytes")] pub uuid::Uuid);
-
-/// A change that a user has made.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct AuditEntry {
-    /// Milliseconds since 1970, by the clock of the daemon that the user called.
-    #[n(0)]
-    pub at_ms: u64,
-    /// The user, as `admin/ann`.
-    #[n(1)]
-    pub user: String,
-    /// The address of the user's host.
-    #[n(2)]
-    pub host: String,
-    #[n(3)]
-    pub change: String,
-}
 
 /// Something that has happened to the cluster. `torusctl events` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -1,9 +1,13 @@
 //! The state machine of a member, shared between applying the log, queries and watches.
 
-use parking_lot::{RwLock, RwLockReadGuard};
+use std::collections::BTreeSet;
+
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
+use uuid::Uuid;
 
+use crate::access::AuditOutbox;
 use crate::machine::Machine;
 use crate::model::{Answer, Query};
 
@@ -13,6 +17,10 @@ pub struct Replica {
     /// Notified after each change. It wakes tasks in the order in which they started waiting, which
     /// keeps simulated runs deterministic; tokio's `watch` channel wakes them in random order.
     changed: Notify,
+    /// Of this member alone.
+    pub outbox: AuditOutbox,
+    /// See [`Users::set_provisional`](crate::Users::set_provisional).
+    pub(crate) provisional: Mutex<BTreeSet<Uuid>>,
 }
 
 impl Replica {

@@ -25,7 +25,9 @@ mod healing;
 mod history;
 mod homes;
 mod incidents;
+mod ledger;
 mod locks;
+mod logins;
 mod maintenance;
 mod owners;
 mod peers;
@@ -60,7 +62,7 @@ pub(crate) use self::description::{AuditContext, Sender};
 pub(crate) use self::floor::Floor;
 use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FaultLog, FeatureLevel, Fork, GlobalMetadata,
-    Group, Healing, Incident, IssuedCredentials, Maintenance, NodeId, Outcome, Peer, Query,
+    Group, Healing, Incident, IssuedCredentials, Ledger, Maintenance, NodeId, Outcome, Peer, Query,
     Refusal, Response, Revision, Ring, RingVersion, Sacrifices, Session, SessionId, Table, Token,
     TokenId, Volume, VolumeDefaults, WriterSite,
 };
@@ -160,6 +162,9 @@ pub struct State {
     /// `None` in the first generation, and if the present one began before level 11.
     #[n(28)]
     pub(crate) fork: Option<Fork>,
+    /// `None` until a command of level 11 has needed it.
+    #[n(29)]
+    pub(crate) ledger: Option<Ledger>,
     /// The place of each ID in `credentials`.
     #[cbor(skip)]
     pub(crate) credentials_by_id: BTreeMap<uuid::Uuid, usize>,
@@ -258,9 +263,8 @@ impl State {
             Query::Tokens => {
                 Answer::Tokens { tokens: self.tokens.values().cloned().collect(), revision }
             }
-            Query::Credentials => {
-                Answer::Credentials { credentials: self.credentials.clone(), revision }
-            }
+            Query::Credentials => self.list_credentials(),
+            Query::Ledger => self.show_ledger(),
             Query::IncidentsAfter(number) => self.incidents_after(*number),
             Query::Record(table, key) => self.one_record(*table, key),
             Query::Records(table, known) => self.records(*table, *known),
@@ -496,6 +500,14 @@ impl State {
             Command::RevokeToken(token) => self.revoke_token(token),
             Command::AddCredentials(credentials) => self.add_credentials(credentials),
             Command::RevokeCredentials(id) => self.revoke_credentials(id),
+            Command::AgeLedger { elapsed_ms, now_ms } => self.age_ledger(elapsed_ms, now_ms),
+            Command::AdoptCredentials(credentials) => self.adopt_credentials(credentials),
+            Command::FixEnd(id) => self.fix_end(id),
+            Command::ReviewAccess { revoke, kept } => self.review_access(revoke, kept),
+            Command::SetAuthorities { accepted, kept } => self.set_authorities(accepted, kept),
+            Command::AddLogin(id, login, authority) => self.add_login(id, login, authority),
+            Command::RevokeLogin(id) => self.revoke_login(id),
+            Command::RecordUse(ids, now_ms) => self.record_use(&ids, now_ms),
             Command::ChangeVolume { volume, settings } => self.change_volume(volume, settings),
             Command::SetVolumeDefaults(defaults) => self.set_volume_defaults(defaults),
             Command::CreateOwnVolume { credentials, name, size, key } => {
@@ -504,6 +516,7 @@ impl State {
             Command::RecordIncident(incident) => self.record_incident(incident),
             Command::Transact(transaction) => self.transact(transaction),
             Command::WantPage { volume, page } => self.want_page(volume, page),
+            Command::RecordExport(volume, _) => self.volume(volume).and(Change::nothing()),
             Command::RecordChange(entry) => self.record_change(entry),
             Command::TrashVolume { volume, force, now_ms } => {
                 self.trash_volume(volume, force, now_ms)

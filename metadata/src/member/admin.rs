@@ -153,7 +153,7 @@ impl Admin {
     /// Fails if the caller may not do this. Logs who does it.
     fn check<T: Debug>(&self, request: &Request<T>, needs: Privilege) -> Result<(), Status> {
         let caller = caller(request);
-        access::check(&self.0.replica.read().state, caller.as_ref(), needs)?;
+        access::check_attempt(&self.0.replica, caller.as_ref(), needs)?;
         if let Some(caller) = caller.filter(|_| needs != Privilege::Any) {
             let change = request.get_ref();
             let host = caller.address;
@@ -238,7 +238,7 @@ impl AdminService for Admin {
         let core = &self.0;
         let caller = caller(&request);
         match request.get_ref() {
-            None => access::check(&core.replica.read().state, caller.as_ref(), Privilege::Viewer)?,
+            None => access::check(&core.replica, caller.as_ref(), Privilege::Viewer)?,
             Some((action, name)) => {
                 self.check(&request, Privilege::Admin)?;
                 // Before the action, as the caller may not wait for its end.
@@ -256,6 +256,7 @@ impl AdminService for Admin {
 
     async fn backup(&self, request: Request<()>) -> Answer<Self::BackupStream> {
         self.check(&request, Privilege::Operator)?;
+        audit::add(&self.0, caller(&request), "back up the metadata".to_owned());
         Ok(Reply::new(match self.0.unless_stopped(backup::create(&self.0)).await {
             Ok(chunks) => ReceiverStream::new(chunks).map(|chunk| Ok(Ok(chunk.into()))).boxed(),
             Err(denied) => stream::iter([Ok(Err(denied))]).boxed(),

@@ -1,8 +1,9 @@
-//! Adds changes of the Raft group and actions on workers to the audit trail.
+//! Adds the administration of a member to the audit trail.
 //! They are no commands, so their entries are commands of their own.
 
 use std::sync::Arc;
 
+use torus_base::Foreign;
 use torus_dial::Caller;
 
 use super::core::Core;
@@ -22,7 +23,11 @@ pub(super) fn record(core: &Arc<Core>, caller: Option<Caller>, change: &Change, 
         Change::Remove(node, _) => format!("remove member {node} from the Raft group"),
         Change::Transfer(_) => format!("make member {node} the leader"),
         Change::Promote(node, ..) => format!("give member {node} a vote"),
-        Change::JoinCluster(_) | Change::Log(_) => return,
+        Change::Log(filter) if filter.is_empty() => format!("reset the log level of member {node}"),
+        Change::Log(filter) => {
+            format!("set the log level of member {node} to {}", Foreign::new(filter))
+        }
+        Change::JoinCluster(_) => return,
     };
     add(core, caller, change);
 }
@@ -41,23 +46,26 @@ pub(super) fn record_action(
     add(core, caller, format!("{verb} worker {worker} at {}", core.options.address));
 }
 
-fn add(core: &Arc<Core>, caller: Option<Caller>, mut change: String) {
-    let (user, host) = match (caller, core.node()) {
-        (Some(caller), Some(node)) => {
-            // The trail drops an entry that equals an earlier one, and a user may do the same twice.
-            change += &format!(" (log entry {})", node.status().last_log.unwrap_or(0));
-            (caller.to_string(), caller.address.to_string())
-        }
-        _ => ("peer".to_owned(), core.options.address.clone()),
-    };
-    if core.replica.read().state.level() < FeatureLevel(5) {
+pub(super) fn add(core: &Arc<Core>, caller: Option<Caller>, mut change: String) {
+    let level = core.replica.read().state.level();
+    if level < FeatureLevel(5) {
         return;
     }
-    let client = core.client();
-    let entry = AuditEntry { at_ms: now_ms(), user, host, change };
+    let entry = match (caller, core.node()) {
+        (Some(caller), Some(node)) => {
+            // Without IDs, the trail drops an entry that equals an earlier one.
+            if level < FeatureLevel::AUDIT {
+                change += &format!(" (log entry {})", node.status().last_log.unwrap_or(0));
+            }
+            AuditEntry::by(&caller, now_ms(), change)
+        }
+        _ => AuditEntry::by_peer(&core.options.address, now_ms(), change),
+    };
+    // The daemon repeats what fails here.
+    let (client, replica) = (core.client(), Arc::clone(&core.replica));
     core.spawn(async move {
-        if let Err(error) = client.execute(Command::RecordChange(entry.clone())).await {
-            tracing::warn!(%error, user = entry.user, change = entry.change, "cannot add to the audit trail");
+        if client.execute(Command::RecordChange(entry.clone())).await.is_err() {
+            replica.outbox.add(entry);
         }
     });
 }

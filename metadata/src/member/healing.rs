@@ -23,6 +23,7 @@ pub(super) async fn run(core: Arc<Core>, node: Arc<RaftNode>) {
             tokio::time::sleep(TICK).await;
             // While this process was suspended, it could not hear the peers.
             timers.absence += began.elapsed().min(2 * TICK);
+            timers.ledger += began.elapsed().min(2 * TICK);
             timers.trash += TICK;
             timers.cooling += TICK;
             timers.history += TICK;

@@ -13,6 +13,11 @@ use crate::rpc::files::FileReport;
 pub struct Observer(pub(super) Arc<Core>);
 
 impl Observer {
+    /// How many requests the daemon has refused for lack of rights.
+    pub fn refusals(&self) -> u64 {
+        self.0.replica.outbox.refused()
+    }
+
     pub fn is_leader(&self) -> bool {
         self.0.node().is_some_and(|node| node.leadership().borrow().is_self)
     }

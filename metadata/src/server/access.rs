@@ -6,27 +6,31 @@ mod hide;
 
 use tonic::Status;
 use torus_dial::{Access, Caller, Role, User};
-use torus_metadata_core::access::{admit, check_user, forbidden, may_execute};
+use torus_metadata_core::access::{admit, check_user, describe, forbidden, may_execute};
 use uuid::Uuid;
 
 pub(crate) use self::hide::{hide_from_reply, hide_from_watch};
-use crate::model::{DryRun, Force, Privilege, Query, Report, Table};
+use crate::model::{Command, DryRun, Force, Privilege, Query, Report, Table};
+use crate::replica::Replica;
 use crate::rpc::Call;
 use crate::state::State;
 
 /// Fails if the caller may not do something.
 pub(crate) fn check(
-    state: &State,
+    replica: &Replica,
     caller: Option<&Caller>,
     needs: Privilege,
 ) -> Result<(), Status> {
     let Some((id, user)) = caller.and_then(|caller| caller.user.as_deref()) else { return Ok(()) };
-    Ok(check_user(state, *id, user, needs)?)
+    Ok(replica.check_user(*id, user, needs)?)
 }
 
 /// Fails if the caller may not make this call. Else adds to the call who makes it.
 pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Result<(), Status> {
-    check(state, Some(caller), Privilege::Any)?;
+    let holds = |needs| {
+        caller.user.as_deref().map_or(Ok(()), |(id, user)| check_user(state, *id, user, needs))
+    };
+    holds(Privilege::Any)?;
     if let Some((_, user)) = caller.user.as_deref().filter(|user| !allows(state, user, call)) {
         return Err(forbidden(user).into());
     }
@@ -44,15 +48,39 @@ pub(crate) fn authorize(state: &State, caller: &Caller, call: &mut Call) -> Resu
     }
     if let Call::Execute(_, command, audit, force) = call {
         *audit = admit(state, caller, command);
-        let is_admin = check(state, Some(caller), Privilege::Admin).is_ok();
+        let is_admin = holds(Privilege::Admin).is_ok();
         force.get_or_insert_with(|| Force::of_older_program(command, is_admin));
     }
     Ok(())
 }
 
+/// Like [`check`], and notes a refusal for the audit trail.
+pub(crate) fn check_attempt(
+    replica: &Replica,
+    caller: Option<&Caller>,
+    needs: Privilege,
+) -> Result<(), Status> {
+    let attempt = if needs == Privilege::Any {
+        "use credentials that are not valid"
+    } else {
+        "administer a daemon"
+    };
+    check(replica, caller, needs)
+        .inspect_err(|_| caller.iter().for_each(|it| replica.outbox.refuse(it, Some(attempt))))
+}
+
+/// What the audit trail says about a call that was refused.
+pub(crate) fn attempt(state: &State, caller: &Caller, call: &Call) -> Option<String> {
+    let Call::Execute(_, command, ..) = call else { return None };
+    describe(state, caller, command)
+}
+
 /// Whether a user may make a call.
 fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
     match call {
+        Call::Execute(_, command @ Command::RevokeLogin(_), ..) => {
+            may_execute(state, *id, user, command)
+        }
         Call::Execute(..) | Call::KeepAlive(..) if user.role == Role::Viewer => false,
         Call::Execute(.., Some(Force::LoseData)) | Call::DryRun(.., Some(Force::LoseData))
             if !Privilege::Admin.is_held_by(user) =>
@@ -85,6 +113,7 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
             | Query::Sessions
             | Query::Tokens
             | Query::Credentials
+            | Query::Ledger
             | Query::IncidentsAfter(_)
             | Query::Audit
             | Query::AuditAfter(_) => Privilege::Viewer.is_held_by(user),

@@ -149,6 +149,11 @@ fn restored_metadata_finds_its_blocks_or_gives_them_up() {
     cluster.ctl(&["metadata", "restore", &file]).success();
     follow(cluster, "blocks-not-found", "join all peers", |cluster, _| cluster.restart_all());
     cluster.assert_filled("db", 16, "d");
+    follow(cluster, "credentials-unconfirmed", "check them", |cluster, message| {
+        let listed = cluster.torusctl(command(message, "credentials review")).success();
+        assert!(listed.stdout.contains("add --confirm"), "{listed}");
+        cluster.torusctl("credentials review --confirm").success();
+    });
 
     let file = back_up(cluster, "second");
     cluster.torusctl("volume delete db --now").success();

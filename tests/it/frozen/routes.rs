@@ -11,6 +11,7 @@ const WITHOUT_ROUTE: &[(&[&str], &str)] = &[
     (&["disk", "recover"], "works on this host's disks"),
     (&["client recover", "credentials recover"], "reads the key in a data directory"),
     (&["metadata"], "saves the metadata to a file, or belongs to its recovery from one"),
+    (&["client review", "credentials review"], "belongs to the recovery of the metadata"),
     (&["backup offline"], "works without a cluster"),
     (&["init"], "runs before there are credentials"),
     (&["volume export", "volume set-key"], "needs files or keys that only this host has"),

@@ -15,9 +15,11 @@ use crate::record::{ClockRecord, Header, UNIT, decode_header};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
 
 /// Bytes that clients have written to a volume, and that they have trimmed or zeroed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, minicbor::Encode, minicbor::Decode)]
 pub struct Traffic {
+    #[n(0)]
     pub written: u64,
+    #[n(1)]
     pub trimmed: u64,
 }
 

@@ -11,11 +11,13 @@ use crate::cluster::Cluster;
 use crate::{Error, Options, Services};
 
 /// The traffic of a volume over time.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, minicbor::Encode, minicbor::Decode)]
 pub struct Timeline {
     /// The traffic between each two consecutive requested seconds. Writes after the last point are missing.
+    #[n(0)]
     pub steps: Vec<Traffic>,
     /// The traffic that is in no step, because the log of these seconds was dropped. Oldest first.
+    #[n(1)]
     pub gaps: Vec<(RangeInclusive<u64>, Traffic)>,
 }
 

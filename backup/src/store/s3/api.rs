@@ -1,5 +1,6 @@
 //! Signed requests to a bucket, for what `object_store` lacks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -8,14 +9,14 @@ use http::{Method, Request, StatusCode};
 use md5::{Digest, Md5};
 use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
-use object_store::client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, ReqwestConnector};
+use object_store::client::{HttpClient, HttpConnector, HttpError, HttpErrorKind};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 use torus_base::{Backoff, retry};
 
 use super::RETRIES;
+use super::errors::Connector;
 use crate::error::Cause;
 
 /// What Signature Version 4 encodes in a query, and in the name of an object (IAM User Guide, "Create a signed AWS API request").
@@ -28,7 +29,7 @@ pub(super) struct Api {
     /// The path of the store in it, with a slash at its end unless it is empty.
     pub(super) prefix: String,
     pub(super) region: String,
-    pub(super) keys: AwsCredential,
+    pub(super) keys: Arc<AwsCredential>,
     pub(super) options: ClientOptions,
     /// Most jobs need none, and making one reads all certificates of the host.
     pub(super) client: OnceCell<HttpClient>,
@@ -39,12 +40,6 @@ pub(super) struct Api {
 #[error("the server answers {status}: {message}")]
 pub(super) struct Refused {
     pub(super) status: StatusCode,
-    message: String,
-}
-
-#[derive(Deserialize)]
-struct ErrorBody {
-    #[serde(rename = "Message")]
     message: String,
 }
 
@@ -92,16 +87,12 @@ impl Api {
         }
         let mut request = request.body(body.to_owned().into())?;
         AwsAuthorizer::new(&self.keys, "s3", &self.region).try_authorize(&mut request, None)?;
-        let connect = async || ReqwestConnector::default().connect(&self.options);
+        let connect = async || Connector(Arc::clone(&self.keys)).connect(&self.options);
         let answer = self.client.get_or_try_init(connect).await?.execute(request).await?;
         let (status, body) = (answer.status(), answer.into_body().bytes().await?);
         if status.is_success() {
             return Ok(body);
         }
-        let message = parse(&body).map_or_else(
-            |_| String::from_utf8_lossy(&body).into_owned(),
-            |it: ErrorBody| it.message,
-        );
-        Err(Refused { status, message }.into())
+        Err(Refused { status, message: String::from_utf8_lossy(&body).into_owned() }.into())
     }
 }

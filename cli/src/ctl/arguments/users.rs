@@ -51,6 +51,28 @@ pub(crate) enum CredentialsCommand {
         #[command(flatten)]
         missing: IfExists,
     },
+    /// List the tokens of the API, and the sessions and links of the console
+    Logins {
+        /// Only those of this user, or of the credentials with this ID
+        #[arg(value_name = "NAME|ID")]
+        name: Option<String>,
+    },
+    /// Make one token, session or link invalid
+    RevokeLogin {
+        /// As 'torusctl credentials logins' shows it
+        id: uuid::Uuid,
+    },
+    /// List whose access may have changed with a restore of the metadata, and then confirm or revoke it
+    ///
+    /// Until then, credentials that are newer than the backup are accepted, and are added to the list when they are used.
+    Review {
+        /// Keep all that 'torusctl credentials list' shows, and refuse any others
+        #[arg(long, conflicts_with = "revoke")]
+        confirm: bool,
+        /// Revoke all that is unconfirmed, except your own credentials
+        #[arg(long)]
+        revoke: bool,
+    },
     /// Issue new admin credentials when all are lost or expired; run it on the host of a peer
     ///
     /// Run it with sudo: it needs the key of the cluster, from the data directory of the peer.

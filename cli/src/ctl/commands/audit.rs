@@ -7,7 +7,7 @@ use torus_client::records::to_json;
 use torus_client::records::users::{ChangeRecord, UserResult, change};
 use torus_client::{Code, Failure};
 use torus_host::output;
-use torus_metadata::{Error, Queries};
+use torus_metadata::{AuditEntry, Error, Queries};
 
 use crate::ctl::arguments::AuditArguments;
 use crate::ctl::polling;
@@ -39,17 +39,15 @@ impl Reader {
     /// `None` at the present end of the trail.
     async fn next(&mut self, cluster: &Cluster) -> Result<Option<Vec<ChangeRecord>>, Error> {
         let (before, entries) = cluster.meta().audit(self.after).await?;
-        if let Some(wanted) = self.after.filter(|wanted| (1..before).contains(wanted)) {
-            output::print_error(&format!(
-                "changes {} to {before} are no longer kept\n",
-                wanted + 1
-            ));
+        let first =
+            AuditEntry::numbered(before, &entries).next().map_or(before, |(first, _)| first - 1);
+        if let Some(wanted) = self.after.filter(|wanted| (1..first).contains(wanted)) {
+            output::print_error(&format!("changes {} to {first} are no longer kept\n", wanted + 1));
         }
         self.after = Some(before + entries.len() as u64);
         let is_recent = |entry: &ChangeRecord| u128::from(entry.at_ms) >= self.since_ms;
         Ok((!entries.is_empty()).then(|| {
-            (before + 1..)
-                .zip(&entries)
+            AuditEntry::numbered(before, &entries)
                 .map(|(number, entry)| change(number, entry))
                 .filter(is_recent)
                 .collect()

@@ -77,7 +77,8 @@ async fn restore(cluster: &Cluster, path: &Path) -> Result<Report, Failure> {
         "The backup is from {} ({} ago). Later changes are missing: a volume whose checkpoint has moved \
          since may lack blocks, and reads of these wait; data that was flushed since may be lost; volumes \
          that were created since are missing. Opening a volume deletes the blocks that the backup does \
-         not know. See docs/recovery.md before you open one.",
+         not know. Credentials that were revoked since are valid again: run 'torusctl credentials review'. \
+         See docs/recovery.md before you open one.",
         utc(created_ms),
         age(created_ms),
     );

@@ -3,12 +3,12 @@
 use torus_client::Failure;
 use torus_client::clock::{now_ms, span, utc};
 use torus_client::cluster::Cluster;
-use torus_client::records::users::{UserResult, token};
-use torus_client::users::tokens;
+use torus_client::records::users::UserResult;
+use torus_client::users::{ledger, tokens};
 use torus_metadata::{Command, Token, TokenId};
 
 use crate::ctl::arguments::TokenCommand;
-use crate::report::{Report, table};
+use crate::report::{Report, cell, table};
 
 pub(super) async fn run(cluster: &Cluster, command: &TokenCommand) -> Result<Report, Failure> {
     match command {
@@ -36,14 +36,23 @@ async fn create(cluster: &Cluster, ttl_ms: u64, uses: u32) -> Result<Report, Fai
 }
 
 async fn list(cluster: &Cluster) -> Result<Report, Failure> {
-    let (now, tokens) = (now_ms(), tokens::list(cluster).await?);
+    let (now, tokens) = (now_ms(), ledger::list_join_tokens(cluster).await?);
     let rows = tokens.iter().map(|token| {
-        let expiry = format!("{} (in {})", utc(token.expires_ms), span(token.expires_ms - now));
-        vec![token.id.0.to_string(), token.uses.to_string(), expiry]
+        let expiry = format!(
+            "{} (in {})",
+            utc(token.expires_ms),
+            span(token.expires_ms.saturating_sub(now))
+        );
+        vec![
+            token.id.to_string(),
+            token.uses.to_string(),
+            expiry,
+            cell(token.used_ms.map(utc), "-"),
+        ]
     });
     let text = match tokens.is_empty() {
         true => "There are no tokens. Create one with 'torusctl token create'.\n".to_owned(),
-        false => table(&["ID", ">USES LEFT", "EXPIRES"], rows),
+        false => table(&["ID", ">USES LEFT", "EXPIRES", "LAST USED"], rows),
     };
-    Ok(Report::new(text, UserResult::Tokens { tokens: tokens.iter().map(token).collect() }))
+    Ok(Report::new(text, UserResult::Tokens { tokens }))
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
-use torus_client::records::users::{UserResult, credentials};
+use torus_client::records::users::{CredentialsRecord, UserResult};
 use torus_client::text::count;
-use torus_client::users::NewCredentials;
 use torus_client::users::console::{self, Link, Tunnel};
+use torus_client::users::{NewCredentials, ledger};
 use torus_client::{Failure, users};
 use torus_host::output;
 
 use crate::ctl::arguments::CredentialsCommand;
 use crate::ctl::repeat::unchanged;
-use crate::report::{Report, table};
+use crate::report::{Report, cell, table};
 
 pub(super) async fn console(cluster: &Cluster) -> Result<Report, Failure> {
     let Link { url, tunnel } = console::link(cluster).await?;
@@ -62,6 +62,12 @@ pub(super) async fn manage(
             existing.accept(Ok(create(cluster, new).await?))
         }
         CredentialsCommand::List { name } => list(cluster, name.as_deref()).await,
+        CredentialsCommand::Logins { name } => logins(cluster, name.as_deref()).await,
+        CredentialsCommand::RevokeLogin { id } => {
+            ledger::revoke_login(cluster, *id).await?;
+            Ok(Report::new("The login is no longer valid.\n", UserResult::TokenRevoked { id: *id }))
+        }
+        CredentialsCommand::Review { confirm, revoke } => review(cluster, *confirm, *revoke).await,
         CredentialsCommand::Recover { data_dir } => recover::run(cluster, data_dir).await,
         CredentialsCommand::Revoke { name, dry_run, missing } => {
             missing.accept(revoke(cluster, name, *dry_run).await)
@@ -95,17 +101,65 @@ async fn revoke(cluster: &Cluster, name: &str, is_dry_run: bool) -> Result<Repor
 }
 
 async fn list(cluster: &Cluster, name: Option<&str>) -> Result<Report, Failure> {
-    let (found, volumes) = (users::list(cluster, name).await?, cluster.volumes().await?);
-    let credentials: Vec<_> = found.iter().map(|it| credentials(it, &volumes)).collect();
+    let credentials = ledger::list_credentials(cluster, name).await?;
+    Ok(Report::new(table_of(&credentials), UserResult::Credentials { credentials }))
+}
+
+fn table_of(credentials: &[CredentialsRecord]) -> String {
     let rows = credentials.iter().map(|it| {
+        let expiry = utc(it.expires_ms) + if it.fixed_end { " (fixed)" } else { "" };
+        let used = cell(it.used_ms.map(utc), "-");
         vec![
             it.id.to_string(),
             it.user.clone(),
             it.volumes.clone(),
             utc(it.created_ms),
-            utc(it.expires_ms),
+            expiry,
+            used,
         ]
     });
-    let text = table(&["ID", "USER", "VOLUMES", "CREATED", "EXPIRES"], rows);
-    Ok(Report::new(text, UserResult::Credentials { credentials }))
+    table(&["ID", "USER", "VOLUMES", "CREATED", "EXPIRES", "LAST USED"], rows)
+}
+
+async fn logins(cluster: &Cluster, name: Option<&str>) -> Result<Report, Failure> {
+    let logins = ledger::list_logins(cluster, name).await?;
+    let rows = logins.iter().map(|it| {
+        let used = cell(it.used_ms.map(utc), "-");
+        vec![
+            it.id.to_string(),
+            it.kind.to_owned(),
+            it.user.clone(),
+            utc(it.created_ms),
+            utc(it.expires_ms),
+            used,
+        ]
+    });
+    let text = table(&["ID", "KIND", "USER", "CREATED", "EXPIRES", "LAST USED"], rows);
+    Ok(Report::new(text, UserResult::Logins { logins }))
+}
+
+async fn review(cluster: &Cluster, confirm: bool, revoke: bool) -> Result<Report, Failure> {
+    let mut credentials = ledger::list_credentials(cluster, None).await?;
+    credentials.retain(|it| it.unconfirmed);
+    let listed = match credentials.is_empty() {
+        true => "No credentials are unconfirmed.\n".to_owned(),
+        false => table_of(&credentials),
+    };
+    let outcome = match (confirm, revoke) {
+        (false, false) if credentials.is_empty() => "",
+        (false, false) => {
+            "These may have been revoked since the backup. Revoke any of them with 'torusctl credentials revoke', and then \
+             add --confirm, which also keeps their logins. --revoke ends them all, and cuts off their open volumes.\n"
+        }
+        (_, false) => {
+            "From now on, only the credentials in 'torusctl credentials list' are valid.\n"
+        }
+        (_, true) => {
+            "Except for your own, the unconfirmed credentials were revoked, with their logins.\n"
+        }
+    };
+    if confirm || revoke {
+        ledger::review(cluster, revoke).await?;
+    }
+    Ok(Report::new(listed + outcome, UserResult::Credentials { credentials }))
 }

@@ -8,6 +8,7 @@ use super::{Problem, ProblemCode};
 use crate::certificates::ADVICE;
 use crate::expiry::describe;
 use crate::status::group::{Group, Member};
+use crate::text::count;
 
 /// The problem of a certificate that a peer shows to browsers or NBD clients, if it has one.
 pub fn of_certificate(
@@ -36,7 +37,7 @@ pub fn of_credentials(credentials: &IssuedCredentials, now_ms: u64) -> Option<Pr
         Phase::Expiring => (
             ProblemCode::CredentialsExpiring,
             "if they are still needed, run any torusctl command with them as the owner of their \
-             file, which renews them",
+             file, which renews them unless their end is fixed",
         ),
         Phase::Expired if now_ms - expires_ms < lifetime.notice_ms() => (
             ProblemCode::CredentialsExpired,
@@ -49,6 +50,16 @@ pub fn of_credentials(credentials: &IssuedCredentials, now_ms: u64) -> Option<Pr
     Some(code.problem(format!("{text}: {advice}")).about(id.to_string()))
 }
 
+pub(super) fn of_unconfirmed(unconfirmed: usize) -> Option<Problem> {
+    (unconfirmed > 0).then(|| {
+        ProblemCode::CredentialsUnconfirmed.problem(format!(
+            "the credentials of {} may have been revoked, as the metadata was restored or had no record of them: \
+             check them with 'torusctl credentials review'",
+            count(unconfirmed, "user")
+        ))
+    })
+}
+
 pub(super) fn of_all(group: &Group, credentials: &[IssuedCredentials]) -> Vec<Problem> {
     let Some(now_ms) = group.clock_ms else { return Vec::new() };
     let mut problems = Vec::new();
@@ -58,7 +69,13 @@ pub(super) fn of_all(group: &Group, credentials: &[IssuedCredentials]) -> Vec<Pr
             certificates.filter_map(|(name, it)| of_certificate(member, name, *it, now_ms)),
         );
     }
-    problems.extend(credentials.iter().filter_map(|it| of_credentials(it, now_ms)));
+    let is_replaced = |old: &IssuedCredentials| {
+        credentials
+            .iter()
+            .any(|new| new.user.name == old.user.name && new.created_ms >= old.expires_ms)
+    };
+    let problem = |it: &IssuedCredentials| of_credentials(it, now_ms).filter(|_| !is_replaced(it));
+    problems.extend(credentials.iter().filter_map(problem));
     problems
 }
 

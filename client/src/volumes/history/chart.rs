@@ -6,7 +6,9 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
-use torus_metadata::{Refusal, Volume};
+use torus_backup::BackupRequest;
+use torus_blockstore::PoolError;
+use torus_metadata::{FeatureLevel, Refusal, Volume};
 use torus_volume::{Error, Timeline, Traffic, traffic};
 
 use super::{coverage, covered, reread, take_point};
@@ -107,6 +109,10 @@ pub async fn read(
             Err(Error::HistoryGone | Error::Refused(Refusal::NoSuchVolumeId { .. })) => {
                 volume = reread(cluster, &volume).await?;
             }
+            Err(Error::Read { source: PoolError::Forbidden { .. }, .. }) => {
+                let counting = by_a_daemon(cluster, &volume, seconds.clone());
+                break (step, seconds, timeout_at(deadline, counting).await.map_err(late)??);
+            }
             counted => break (step, seconds, counted?),
         }
     };
@@ -157,6 +163,17 @@ async fn with_last_writes(
     };
     let fact = format!("the writes since {} are not shown: {why}", Second(last.unwrap_or(0)));
     Warned::new(volume, Some(Warning::new(WarningCode::LastWritesNotShown, fact)))
+}
+
+/// For a user who may see the volume, but not its content.
+async fn by_a_daemon(
+    cluster: &Cluster,
+    volume: &Volume,
+    seconds: Vec<u64>,
+) -> Result<Timeline, Failure> {
+    cluster.require(FeatureLevel::ACCESS).await?;
+    let answer = cluster.order(BackupRequest::Traffic(volume.id, seconds)).await?;
+    answer.timeline.ok_or_else(|| torus_metadata::Error::Protocol { what: "a timeline" }.into())
 }
 
 impl Extent {

@@ -22,7 +22,12 @@ pub(super) fn add(metrics: &mut Metrics, storage: &Storage, member: Option<&Obse
         })
         .add("metadata_commit_duration_seconds", "Time of its commits as the leader", |it| {
             it.commits()
-        });
+        })
+        .add(
+            "access_refusals_total",
+            "Requests that it has refused for lack of valid credentials or of rights",
+            |it| it.refusals(),
+        );
     add_workers(metrics, storage.workers.statuses());
     add_blocks(metrics, &storage.state());
 

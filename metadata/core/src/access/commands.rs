@@ -1,5 +1,6 @@
 //! Who may send which command, and what a daemon adds to it.
 
+use torus_base::Foreign;
 use torus_blockstore::VolumeId;
 use torus_dial::{Access, Caller, Duty, Role, User};
 use uuid::Uuid;
@@ -47,8 +48,12 @@ pub fn admit(state: &State, caller: &Caller, command: &mut Command) -> Option<Au
         *command = Command::CreateOwnVolume { credentials: *id, name, size: *size, key };
     }
     match (&mut *command, user) {
+        (Command::OpenSession { owner, .. }, None) => *owner = Foreign::new(&*owner).to_string(),
+        (Command::RejectRequest { error, .. }, Some(User { role: Role::Client(_), .. })) => {
+            *error = Foreign::new(&*error).to_string();
+        }
         (Command::OpenSession { owner, origin, .. }, Some(user)) => {
-            *owner = own_session(user, owner);
+            *owner = own_session(user, &Foreign::new(&*owner).to_string());
             origin.get_or_insert_default().credentials =
                 caller.user.as_deref().map(|(id, _)| CredentialsId(*id));
         }
@@ -56,6 +61,9 @@ pub fn admit(state: &State, caller: &Caller, command: &mut Command) -> Option<Au
             let controller = user.filter(|user| user.duty == Some(Duty::Controller));
             new.tenancy = controller
                 .map(|it| Tenancy { controller: it.name.clone(), ticket: Uuid::new_v4() });
+        }
+        (Command::ReviewAccess { kept, .. }, _) => {
+            *kept = caller.user.as_deref().map(|(id, _)| CredentialsId(*id))
         }
         // Not by the clock of the user's host, which may be wrong.
         (Command::Rewind { now, .. }, _) => *now = now_ms() / 1000,
@@ -67,13 +75,12 @@ pub fn admit(state: &State, caller: &Caller, command: &mut Command) -> Option<Au
         }
         _ => {}
     }
-    let context = AuditContext { state, is_by_user: user.is_some() };
-    command.description().audit_text(&context).map(|change| AuditEntry {
-        at_ms: now_ms(),
-        user: caller.to_string(),
-        host: caller.address.to_string(),
-        change,
-    })
+    describe(state, caller, command).map(|change| AuditEntry::by(caller, now_ms(), change))
+}
+
+/// What the audit trail says about a command.
+pub fn describe(state: &State, caller: &Caller, command: &Command) -> Option<String> {
+    command.description().audit_text(&AuditContext { state, is_by_user: caller.user.is_some() })
 }
 
 /// The owner of a session. Only operators may end those of others.
@@ -110,6 +117,10 @@ fn may_send(state: &State, id: Uuid, user: &User, sender: Sender, volumes: &[Vol
         }
         Sender::Holder(revoked) => {
             has(Privilege::Admin) || (revoked == id && user.duty == Some(Duty::Guest))
+        }
+        Sender::LoginOwner(login) => {
+            has(Privilege::Admin)
+                || state.find_login(login).is_some_and(|it| it.credentials.0 == id)
         }
         Sender::SessionOwner(session) => {
             let owner = state.sessions.get(&session).map(|session| &*session.owner);

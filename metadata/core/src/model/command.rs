@@ -7,10 +7,10 @@ use torus_blockstore::{BlockSpec, Epoch, INodeIndex, PeerId, VolumeId};
 use uuid::Uuid;
 
 use super::{
-    AuditEntry, AuthorityId, ContentVersion, Findings, Forwarding, GlobalMetadata, Head, Healing,
-    Incident, IssuedCredentials, Peer, ProtectedKey, Provision, Ring, SessionId, Site, SnapshotId,
-    Step, StoreReport, Task, Token, TokenId, Transaction, VolumeDefaults, VolumeFormat,
-    VolumeSetting, Window, WriterId, WriterRequestId,
+    AccessId, AuditEntry, AuthorityId, ContentVersion, CredentialsId, Findings, Forwarding,
+    GlobalMetadata, Head, Healing, Incident, IssuedCredentials, Login, LoginId, Peer, ProtectedKey,
+    Provision, Ring, SessionId, Site, SnapshotId, Step, StoreReport, Task, Token, TokenId,
+    Transaction, VolumeDefaults, VolumeFormat, VolumeSetting, Window, WriterId, WriterRequestId,
 };
 use super::{ClusterSetting, FormerState, Past, RingVersion, Shortening, Tenancy, WriterSite};
 use super::{Faults, SessionOrigin};
@@ -555,4 +555,40 @@ pub enum Command {
     /// Ends the report of a [lost client](Volume::lost_client).
     #[n(127)]
     ForgetClient(#[n(0)] VolumeId),
+    /// Changes nothing. The audit trail then says that the user exports this volume or snapshot.
+    #[n(128)]
+    RecordExport(#[n(0)] VolumeId, #[n(1)] Option<SnapshotId>),
+    /// Ages the [ledger](super::Ledger) by the time that the leader has counted. The date only goes into the lists.
+    #[n(129)]
+    AgeLedger {
+        #[n(0)] elapsed_ms: u64,
+        #[n(1)] now_ms: u64,
+    },
+    /// Makes a record of a certificate that has none, unless the records are known to be complete.
+    #[n(130)]
+    AdoptCredentials(#[n(0)] IssuedCredentials),
+    /// From now on, renewals do not extend these credentials.
+    #[n(131)]
+    FixEnd(#[n(0)] CredentialsId),
+    /// Declares the records complete. With `revoke`, it first ends all that are unconfirmed.
+    #[n(132)]
+    ReviewAccess {
+        #[n(0)] revoke: bool,
+        /// The daemon that a user calls sets it to that user.
+        #[n(1)] kept: Option<CredentialsId>,
+    },
+    /// Ends what any other authority has signed. The first one signs.
+    #[n(133)]
+    SetAuthorities {
+        #[n(0)] accepted: Vec<AuthorityId>,
+        /// The admin who has made the new key, and has signed these credentials with it.
+        #[n(1)] kept: Option<CredentialsId>,
+    },
+    #[n(134)]
+    AddLogin(#[n(0)] LoginId, #[n(1)] Login, #[n(2)] AuthorityId),
+    #[n(135)]
+    RevokeLogin(#[n(0)] LoginId),
+    /// These were used at this time, in milliseconds since 1970.
+    #[n(136)]
+    RecordUse(#[n(0)] Vec<AccessId>, #[n(1)] u64),
 }

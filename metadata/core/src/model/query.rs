@@ -9,8 +9,8 @@ use torus_blockstore::VolumeId;
 
 use crate::model::healing::{Healing, Maintenance};
 use crate::model::{
-    AuditEntry, FeatureLevel, GlobalMetadata, Group, Incident, IssuedCredentials, Peer, Record,
-    Revision, Ring, RingVersion, Sacrifices, Session, SnapshotId, Table, Token, Volume,
+    AuditEntry, FeatureLevel, GlobalMetadata, Group, Incident, IssuedCredentials, Ledger, Peer,
+    Record, Revision, Ring, RingVersion, Sacrifices, Session, SnapshotId, Table, Token, Volume,
     VolumeDefaults,
 };
 
@@ -55,6 +55,9 @@ pub enum Query {
     /// A page of the volumes, from this ID on. Needs level 8.
     #[n(15)]
     VolumesFrom(#[n(0)] VolumeId),
+    /// Needs level 11.
+    #[n(16)]
+    Ledger,
 }
 
 /// The answer to a query, with the revision at which the state was read.
@@ -147,6 +150,19 @@ pub enum Answer {
         credentials: Vec<IssuedCredentials>,
         #[n(1)]
         revision: Revision,
+        /// How many of them are [unconfirmed](Ledger::unconfirmed).
+        #[n(2)]
+        #[cbor(default)]
+        unconfirmed: usize,
+    },
+    #[n(14)]
+    Ledger {
+        #[n(0)]
+        ledger: Ledger,
+        #[n(1)]
+        generation: u64,
+        #[n(2)]
+        revision: Revision,
     },
     /// Changes that users have made, oldest first.
     #[n(9)]
@@ -216,6 +232,7 @@ impl Answer {
             | Self::Group { revision, .. }
             | Self::Tokens { revision, .. }
             | Self::Credentials { revision, .. }
+            | Self::Ledger { revision, .. }
             | Self::Incidents { revision, .. }
             | Self::Record { revision, .. }
             | Self::Records { revision, .. }

@@ -34,7 +34,7 @@ pub struct SessionOrigin {
 }
 
 /// The ID of [credentials](super::IssuedCredentials).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(transparent)]
 pub struct CredentialsId(#[cbor(n(0), with = "torus_blockstore::uuid_bytes")] pub Uuid);
 

@@ -8,7 +8,7 @@ use torus_blockstore::VolumeId;
 
 use crate::model::{
     Answer, AuditEntry, FeatureLevel, GlobalMetadata, Group, Healing, Incident, IssuedCredentials,
-    Peer, Query, Record, Revision, Ring, RingVersion, Table, Token, Volume, VolumeDefaults,
+    Ledger, Peer, Query, Record, Revision, Ring, RingVersion, Table, Token, Volume, VolumeDefaults,
     VolumeList,
 };
 use crate::service::MetadataService;
@@ -66,6 +66,11 @@ pub trait Queries: MetadataService {
         fn tokens() -> Vec<Token> = Query::Tokens, Answer::Tokens { tokens, .. } => tokens;
         fn credentials() -> Vec<IssuedCredentials> =
             Query::Credentials, Answer::Credentials { credentials, .. } => credentials;
+        /// With the number of those that are unconfirmed.
+        fn credentials_to_confirm() -> (Vec<IssuedCredentials>, usize) =
+            Query::Credentials, Answer::Credentials { credentials, unconfirmed, .. } => (credentials, unconfirmed);
+        /// With the generation. Needs level 11.
+        fn ledger() -> (Ledger, u64) = Query::Ledger, Answer::Ledger { ledger, generation, .. } => (ledger, generation);
         /// A page of the audit trail, by default the last one, and the number of the entry before it.
         fn audit(after: Option<u64>) -> (u64, Vec<AuditEntry>) =
             after.map_or(Query::Audit, Query::AuditAfter), Answer::Audit { entries, after, .. } => (after, entries);

@@ -73,6 +73,7 @@ impl State {
             self.check_sessions(volume);
         }
         self.check_retired_are_needed();
+        self.check_ledger();
     }
 
     fn all_volumes(&self) -> impl Iterator<Item = &Volume> {

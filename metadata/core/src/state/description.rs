@@ -10,7 +10,9 @@ use torus_blockstore::{Epoch, VolumeId};
 use uuid::Uuid;
 
 pub(crate) use self::audit::AuditContext;
-use crate::model::{Command, FeatureLevel, Privilege, SessionId, SnapshotId, WriterRequestId};
+use crate::model::{
+    Command, FeatureLevel, LoginId, Privilege, SessionId, SnapshotId, WriterRequestId,
+};
 
 pub(crate) struct Description<'a> {
     /// All members must have this level. A client that sends the command knows at least this level.
@@ -83,6 +85,8 @@ pub(crate) enum Sender {
     Requester(WriterRequestId),
     /// Admins, and the guest with these credentials.
     Holder(Uuid),
+    /// Admins, and the user whose login it is.
+    LoginOwner(LoginId),
     With(Privilege),
 }
 

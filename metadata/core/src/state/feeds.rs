@@ -125,7 +125,7 @@ impl State {
                 if matches!(edit, VolumeEdit::Demote(_)) {
                     volume.interrupt_history(self.next_revision().0);
                 }
-                change(&mut volume, edit, self.floor)?;
+                change(&mut volume, edit, self.floor, self.level)?;
                 volume
             };
             edited.insert(id, volume);
@@ -143,7 +143,12 @@ impl State {
     }
 }
 
-fn change(volume: &mut Volume, edit: VolumeEdit, floor: Option<Floor>) -> Result<(), Refusal> {
+fn change(
+    volume: &mut Volume,
+    edit: VolumeEdit,
+    floor: Option<Floor>,
+    level: FeatureLevel,
+) -> Result<(), Refusal> {
     let has_no_users = matches!(volume.feed, Some(Feed::Preparing | Feed::Standby));
     match edit {
         VolumeEdit::Fence(epoch) if volume.is_fed_only() && epoch == volume.epoch => {
@@ -162,7 +167,7 @@ fn change(volume: &mut Volume, edit: VolumeEdit, floor: Option<Floor>) -> Result
         }
         VolumeEdit::Complete { name, size, created_ms, key } if has_no_users => {
             volume.end_loading();
-            add_snapshot(volume, name, size, created_ms, None)?;
+            add_snapshot(volume, name, size, created_ms, None, level)?;
             volume.size = size;
             volume.has_copied_pages = key.is_some();
             volume.key = key;
@@ -189,7 +194,7 @@ fn change(volume: &mut Volume, edit: VolumeEdit, floor: Option<Floor>) -> Result
         }
         VolumeEdit::Abandon => {
             volume.is_incomplete |= matches!(volume.feed, Some(Feed::Filling { .. }));
-            change(volume, VolumeEdit::Release, floor)?;
+            change(volume, VolumeEdit::Release, floor, level)?;
         }
         VolumeEdit::Claim(name, owner) => volume.claim(name, owner)?,
         VolumeEdit::SetMirror(mirror) => volume.set_mirror(mirror),

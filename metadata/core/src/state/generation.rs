@@ -13,7 +13,9 @@ use std::collections::BTreeSet;
 use torus_blockstore::{Epoch, INodeIndex, VolumeId};
 
 use super::{Change, State};
-use crate::model::{Event, Group, LastKnown, Refusal, Revision, RingVersion, SnapshotId, Table};
+use crate::model::{
+    AccessId, Event, Group, LastKnown, Refusal, Revision, RingVersion, SnapshotId, Table,
+};
 
 /// The counters start from zero in 2020.
 const ZERO_MS: u64 = 1_577_836_800_000;
@@ -93,6 +95,8 @@ impl State {
         for peer in self.peers.values_mut() {
             peer.node = None;
         }
+        // They may have been revoked or used up since, and each yields the key of the cluster.
+        self.forget(&self.tokens.keys().copied().map(AccessId::JoinToken).collect());
         self.tables.remove(&Table::Series);
         self.tables.remove(&Table::Requests);
         self.generation = self.generation.max(1) + 1;

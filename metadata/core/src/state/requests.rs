@@ -10,7 +10,8 @@ use torus_blockstore::{Epoch, VolumeId};
 use super::validation::{check_new_snapshot, check_size};
 use super::{Change, State};
 use crate::model::{
-    Event, Outcome, Refusal, Step, Task, Volume, WriterAnswer, WriterRequest, WriterRequestId,
+    Event, FeatureLevel, Outcome, Refusal, Step, Task, Volume, WriterAnswer, WriterRequest,
+    WriterRequestId,
 };
 
 /// Maximum number of volumes in one request.
@@ -42,7 +43,7 @@ impl State {
             }
         }
         for volume in volumes {
-            check_task(volume, &task)?;
+            check_task(volume, &task, self.level)?;
             if volume.requests.len() >= REQUESTS_MAX {
                 return Err(Refusal::REQUEST_LIMIT);
             }
@@ -156,10 +157,10 @@ fn check_group(group: &[VolumeId], task: &Task) -> Result<(), Refusal> {
     }
 }
 
-fn check_task(volume: &Volume, task: &Task) -> Result<(), Refusal> {
+fn check_task(volume: &Volume, task: &Task, level: FeatureLevel) -> Result<(), Refusal> {
     match task {
         Task::Snapshot { name, .. } => {
-            check_new_snapshot(volume, name)?;
+            check_new_snapshot(volume, name, level)?;
             let asked = |request: &WriterRequest| matches!(&request.task, Task::Snapshot { name: n, .. } if n == name);
             if volume.requests.iter().any(asked) {
                 let volume = volume.name.clone();

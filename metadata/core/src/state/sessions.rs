@@ -42,7 +42,7 @@ impl State {
         for id in ids {
             let credentials = self.sessions.get(id).and_then(Session::credentials);
             let credentials = credentials.and_then(|id| self.find_credentials(id));
-            let cause = match credentials.is_some_and(|it| it.is_revoked) {
+            let cause = match credentials.is_some_and(|it| !self.has_valid_credentials(it.id)) {
                 true => Disconnect::Revoked,
                 false => Disconnect::Expired,
             };

@@ -8,8 +8,8 @@ use torus_blockstore::{BlockIndex, Epoch, VolumeId};
 use super::validation::{check_new_snapshot, check_size};
 use super::{Change, State, clones, requests};
 use crate::model::{
-    Event, Head, LogPosition, Outcome, Refusal, SessionId, Snapshot, SnapshotId, SnapshotOwner,
-    Volume, WriterRequestId,
+    Event, FeatureLevel, Head, LogPosition, Outcome, Refusal, SessionId, Snapshot, SnapshotId,
+    SnapshotOwner, Volume, WriterRequestId,
 };
 
 /// After this many deletions, a sweep looks at all blocks.
@@ -24,8 +24,9 @@ impl State {
         created_ms: u64,
         request: Option<WriterRequestId>,
     ) -> Result<Change, Refusal> {
+        let level = self.level;
         let volume = self.volume_locked_by(volume, epoch)?;
-        add_snapshot(volume, name, size, created_ms, request)
+        add_snapshot(volume, name, size, created_ms, request, level)
     }
 
     pub(super) fn snapshot_closed(
@@ -35,12 +36,13 @@ impl State {
         name: String,
         created_ms: u64,
     ) -> Result<Change, Refusal> {
+        let level = self.level;
         let volume = self.volume_mut(volume)?;
         // Programs before level 10 do not know the clock.
         if volume.closed_head().is_none_or(|it| *it != Head { clock: it.clock, ..head.clone() }) {
             return Err(Refusal::HeadOrder);
         }
-        add_snapshot(volume, name, volume.size, created_ms, None)
+        add_snapshot(volume, name, volume.size, created_ms, None, level)
     }
 
     pub(super) fn protect_snapshot(
@@ -199,9 +201,10 @@ pub(super) fn add_snapshot(
     size: u64,
     created_ms: u64,
     request: Option<WriterRequestId>,
+    level: FeatureLevel,
 ) -> Result<Change, Refusal> {
     check_size(size)?;
-    check_new_snapshot(volume, &name)?;
+    check_new_snapshot(volume, &name, level)?;
     let head = volume.head.clone().ok_or(Refusal::NoCheckpoint)?;
     let id = if name.starts_with(Snapshot::POINT) {
         volume.check_point()?;

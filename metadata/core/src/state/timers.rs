@@ -16,6 +16,8 @@ pub struct LeaderTimers {
     pub cooling: Duration,
     /// Not yet added to the age of histories.
     pub history: Duration,
+    /// Not yet subtracted from the time that credentials, tokens and logins are valid.
+    pub ledger: Duration,
     healing_rests: Rest,
     cooling_rests: Rest,
     history_rests: Rest,
@@ -58,6 +60,7 @@ impl LeaderTimers {
                     State::next_cooling_command,
                 )
             })
+            .or_else(|| state.next_ledger_command(&mut self.ledger, now_ms))
             .or_else(|| state.next_maintenance_command(now_ms))
             .or_else(|| state.next_reserve_command(now_ms))
             .or_else(|| {

@@ -1,15 +1,17 @@
 //! Tokens that let new peers join.
 
 use super::{Change, State};
-use crate::model::{Refusal, Token, TokenId};
+use crate::model::{AccessId, Refusal, Token, TokenId};
 
 impl State {
-    /// Adds a token, and forgets those that have expired.
     pub(super) fn create_token(&mut self, token: Token) -> Result<Change, Refusal> {
         if token.uses == 0 || token.expires_ms <= token.created_ms {
             return Err(Refusal::TOKEN);
         }
-        self.tokens.retain(|_, known| known.expires_ms > token.created_ms);
+        if self.ledger_mut().is_none() {
+            self.tokens.retain(|_, known| known.expires_ms > token.created_ms);
+        }
+        self.begin_term(AccessId::JoinToken(token.id), token.expires_ms - token.created_ms, None);
         self.tokens.insert(token.id, token);
         Change::done(Vec::new())
     }
@@ -20,13 +22,15 @@ impl State {
         let token = known.ok_or(Refusal::NoSuchToken)?;
         token.uses -= 1;
         if token.uses == 0 {
-            self.tokens.remove(&id);
+            self.forget(&[AccessId::JoinToken(id)].into());
         }
+        self.record_use(&[AccessId::JoinToken(id)], now_ms)?;
         Change::done(Vec::new())
     }
 
     pub(super) fn revoke_token(&mut self, id: TokenId) -> Result<Change, Refusal> {
-        self.tokens.remove(&id).ok_or(Refusal::NoSuchToken)?;
+        self.tokens.get(&id).ok_or(Refusal::NoSuchToken)?;
+        self.forget(&[AccessId::JoinToken(id)].into());
         Change::done(Vec::new())
     }
 }

@@ -1,6 +1,6 @@
 //! What names and sizes may be, and other checks that several commands share.
 
-use crate::model::{Lock, NAME_MAX, Refusal, Snapshot, Volume};
+use crate::model::{FeatureLevel, Lock, NAME_MAX, Refusal, Snapshot, Volume};
 
 const SIZE_MAX: u64 = 256 << 40;
 /// Maximum number of snapshots of a volume. It keeps the volume's record, which every change event
@@ -36,7 +36,15 @@ pub(super) fn name_error(name: &str) -> Option<NameError> {
 }
 
 /// Checks that a volume can have another snapshot, with this name.
-pub(super) fn check_new_snapshot(volume: &Volume, name: &str) -> Result<(), Refusal> {
+pub(super) fn check_new_snapshot(
+    volume: &Volume,
+    name: &str,
+    level: FeatureLevel,
+) -> Result<(), Refusal> {
+    // The snapshots of features count apart from those of users, so that no writer can stop the backups.
+    let is_claimed = volume.claims.iter().any(|(claimed, _)| claimed == name);
+    let is_rival =
+        |it: &&Snapshot| level < FeatureLevel::OWNED_SNAPSHOTS || it.owner.is_some() == is_claimed;
     if name.starts_with(Snapshot::POINT) && name.len() <= NAME_MAX && volume.history.is_some() {
         return volume.kept_series().map(drop).ok_or(Refusal::NO_HISTORY);
     }
@@ -49,7 +57,9 @@ pub(super) fn check_new_snapshot(volume: &Volume, name: &str) -> Result<(), Refu
             let snapshot = name.to_owned();
             Err(Refusal::SnapshotExists { volume, snapshot })
         }
-        None if volume.listed_snapshots().count() >= SNAPSHOTS_MAX => Err(Refusal::SNAPSHOT_LIMIT),
+        None if volume.listed_snapshots().filter(is_rival).count() >= SNAPSHOTS_MAX => {
+            Err(Refusal::SNAPSHOT_LIMIT)
+        }
         None => Ok(()),
     }
 }

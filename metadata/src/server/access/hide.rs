@@ -30,6 +30,7 @@ pub(super) fn hide(caller: &Caller, answer: &mut Answer) {
         // A client cannot ask for these.
         | Answer::Tokens { .. }
         | Answer::Credentials { .. }
+        | Answer::Ledger { .. }
         | Answer::Incidents { .. }
         | Answer::Record { .. }
         | Answer::Records { .. }

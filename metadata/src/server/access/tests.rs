@@ -226,12 +226,14 @@ fn revoked_credentials_are_good_for_nothing() {
         authority: None,
     };
     state.apply(Command::AddCredentials(credentials)).0.unwrap();
-    assert!(check(&state, Some(&admin), Privilege::Admin).is_ok());
-    assert!(check(&state, Some(&admin), Privilege::Peer).is_err());
-    state.apply(Command::RevokeCredentials(ID)).0.unwrap();
-    let status = check(&state, Some(&admin), Privilege::Any).unwrap_err();
+    let replica = Replica::default();
+    replica.update(|machine| machine.state = state);
+    assert!(check(&replica, Some(&admin), Privilege::Admin).is_ok());
+    assert!(check(&replica, Some(&admin), Privilege::Peer).is_err());
+    replica.update(|machine| machine.state.apply(Command::RevokeCredentials(ID)).0.unwrap());
+    let status = check(&replica, Some(&admin), Privilege::Any).unwrap_err();
     assert_eq!(status.message(), "the credentials of admin/ann were revoked");
-    assert!(check(&state, None, Privilege::Peer).is_ok(), "daemons have no user");
+    assert!(check(&replica, None, Privilege::Peer).is_ok(), "daemons have no user");
 }
 
 #[test]

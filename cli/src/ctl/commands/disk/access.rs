@@ -18,7 +18,7 @@ use torus_dial::{
     Authority, Credentials, Identity, Name, Role, Security, TlsClient, User, is_plain,
     secure_process,
 };
-use uuid::Uuid;
+use torus_metadata::CredentialsId;
 
 use super::cannot;
 use super::host::Host;
@@ -107,7 +107,7 @@ fn without_key(failure: &Failure) -> Failure {
 /// Connects as an admin of each of these authorities. The audit trail names the user and the host.
 fn admin_client(keys: &[String]) -> Result<TlsClient, Failure> {
     let user = User::new(Name::from_text(&user_name()), Role::Admin);
-    let identity = Identity::User(Uuid::new_v4(), user);
+    let identity = Identity::User(CredentialsId::of_key_holder().0, user);
     let mut credentials = Vec::new();
     for pem in keys {
         for authority in Authority::from_key_pem(pem)? {

@@ -231,6 +231,7 @@ fn listed(answer: Answer) -> Vec<Event> {
         Answer::Tokens { .. }
         | Answer::VolumePage { .. }
         | Answer::Credentials { .. }
+        | Answer::Ledger { .. }
         | Answer::Audit { .. }
         | Answer::Incidents { .. }
         | Answer::Record { .. }

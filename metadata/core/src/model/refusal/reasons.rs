@@ -176,4 +176,5 @@ reasons! {
                                 'torusctl volume info' no longer says so"
     68 POINT "the change" "the snapshot belongs to the history of the volume"
     69 REWIND_LIMIT "the rewind" "the history has too many rewinds; shorten it, or clone the volume"
+    70 LOGIN "the login" "there is none with this ID, or it has ended; see 'torusctl credentials logins'"
 }

@@ -1,14 +1,15 @@
 //! The parts of which the texts of the audit trail are made.
 
 use std::fmt::Display;
+use std::mem::discriminant;
 use std::time::{Duration, UNIX_EPOCH};
 
 use torus_blockstore::{Epoch, PeerId, Size, VolumeId};
 use uuid::Uuid;
 
 use crate::model::{
-    ClusterSetting, Healing, Past, Provision, RecordEdit, Ring, Snapshot, SnapshotId, Task,
-    VolumeDefaults,
+    ClusterSetting, Healing, LoginId, Past, Provision, RecordEdit, Ring, Snapshot, SnapshotId,
+    Task, VolumeDefaults, VolumeSetting,
 };
 use crate::state::State;
 
@@ -44,6 +45,17 @@ impl AuditContext<'_> {
     pub(super) fn credentials(&self, id: Uuid) -> String {
         let known = self.state.find_credentials(id);
         known.map_or_else(|| id.to_string(), |known| format!("{id} of {}", known.user))
+    }
+
+    pub(super) fn login(&self, id: LoginId) -> String {
+        let known = self
+            .state
+            .find_login(id)
+            .and_then(|it| Some((it, self.state.find_credentials(it.credentials.0)?)));
+        known.map_or_else(
+            || format!("login {}", id.0),
+            |(it, owner)| format!("{} {} of {}", it.kind.name(), id.0, owner.user),
+        )
     }
 
     /// `None` for the points of a history.
@@ -112,7 +124,19 @@ pub(super) fn receiver_change(edit: &RecordEdit) -> String {
     format!("{verb} receiver {} of notifications", edit.key)
 }
 
-pub(super) fn list(items: impl Iterator<Item = impl Display>) -> String {
+/// An entry has a limited size, and neither repetitions nor labels may push another setting out of it.
+pub(super) fn effective(settings: &[VolumeSetting]) -> String {
+    let (labels, all): (Vec<_>, Vec<_>) =
+        settings.iter().partition(|it| matches!(it, VolumeSetting::Label(..)));
+    let mut others = Vec::<&VolumeSetting>::new();
+    for setting in all {
+        others.retain(|earlier| discriminant(*earlier) != discriminant(setting));
+        others.push(setting);
+    }
+    list(others.into_iter().chain(labels))
+}
+
+fn list(items: impl Iterator<Item = impl Display>) -> String {
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 

@@ -10,10 +10,10 @@ use super::Action::{
     ReadSnapshot, Relock, RestoreSnapshot, Trash, UnprotectSnapshot, UseContent,
 };
 use super::Sender::{
-    BackupJob, Controller, Creator, Everybody, Holder, QuotaHolder, Reader, Requester,
+    BackupJob, Controller, Creator, Everybody, Holder, LoginOwner, QuotaHolder, Reader, Requester,
     SessionOwner, SnapshotTaker, Writer,
 };
-use super::audit::{list, receiver_change};
+use super::audit::{effective, receiver_change};
 use super::{Description, Sender, bootstrap, cluster, volume, volumes};
 use crate::model::{
     Command, Privilege, Snapshot, SnapshotId, Task, Volume, VolumeSetting, level_of_credentials,
@@ -58,10 +58,15 @@ impl Command {
             Self::ReportFormerState(_) => cluster(11, DAEMON).unaudited(),
             Self::ForgetLostVolumes => cluster(2, ADMIN).audit(|_| "forget lost volumes".to_owned()),
             Self::RecordChange(_) => cluster(5, DAEMON).unaudited(),
+            Self::RecordExport(id, snapshot) => volume(11, Reader, id, Annotate).audit(move |c| match snapshot {
+                Some(snapshot) => format!("export snapshot {}", c.snapshot(id, *snapshot)),
+                None => format!("export volume {}", c.volume(id)),
+            }),
             Self::RecordIncident(_) => cluster(6, DAEMON).unaudited(),
 
             // The timers of the leader.
             Self::CountAbsence { unknown_too, .. } => cluster(if *unknown_too { 3 } else { 2 }, DAEMON).unaudited(),
+            Self::AgeLedger { .. } => cluster(11, DAEMON).unaudited(),
             Self::AgeTrash { .. } => cluster(5, DAEMON).releases().unaudited(),
             Self::Cool { .. } => cluster(9, DAEMON).unaudited(),
             Self::AgeHistory { .. } => cluster(10, DAEMON).releases().unaudited(),
@@ -80,6 +85,14 @@ impl Command {
             Self::RenewCredentials { .. } => cluster(4, DAEMON).unaudited(),
             Self::RevokeCredentials(id) => cluster(3, Holder(*id))
                 .audit(|c| format!("revoke credentials {}", c.credentials(*id))),
+            Self::FixEnd(id) => cluster(11, ADMIN).audit(|c| format!("fix the end of credentials {}", c.credentials(id.0))),
+            Self::ReviewAccess { revoke, .. } => cluster(11, ADMIN)
+                .audit(move |_| format!("{} all unconfirmed access", if *revoke { "revoke" } else { "confirm" })),
+            Self::RevokeLogin(id) => cluster(11, LoginOwner(*id)).audit(|c| format!("revoke {}", c.login(*id))),
+            // The daemon names the user in the audit trail.
+            Self::AdoptCredentials(_) | Self::SetAuthorities { .. } | Self::AddLogin(..) | Self::RecordUse(..) => {
+                cluster(11, DAEMON).unaudited()
+            }
 
             // The creation and deletion of volumes.
             Self::CreateVolume { name, size, spec, key } => {
@@ -114,7 +127,7 @@ impl Command {
                 volume(level_with_settings(6, settings).0, sender_of_settings(settings), id, Annotate)
                     .releases_if(settings.contains(&VolumeSetting::HistoryMs(0)))
                     .risky_if(settings.iter().any(moves_blocks))
-                    .audit(|c| format!("set volume {}: {}", c.volume(id), list(settings.iter())))
+                    .audit(|c| format!("set volume {}: {}", c.volume(id), effective(settings)))
             }
             // It completes a request, which is in the audit trail.
             Self::ResizeVolume { volume: id, request: Some(_), .. } => volume(1, Writer, id, UseContent).unaudited(),
@@ -193,7 +206,7 @@ impl Command {
                     .audit(|c| format!("protect snapshot {}", c.snapshot(id, *snapshot)))
             }
             Self::ProtectSnapshot { volume: id, snapshot, is_protected: false } => {
-                volume(5, VOLUME_ADMIN, id, UnprotectSnapshot(*snapshot)).releases()
+                volume(5, ADMIN, id, UnprotectSnapshot(*snapshot)).releases()
                     .audit(|c| format!("unprotect snapshot {}", c.snapshot(id, *snapshot)))
             }
             Self::RestoreSnapshot { volume: id, snapshot, .. } => {

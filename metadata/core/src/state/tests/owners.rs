@@ -4,7 +4,9 @@ use torus_blockstore::Epoch;
 
 use super::feeds::{VOLUME, apply, state, transaction};
 use super::script::parse;
-use crate::model::{Command, FeatureLevel, Refusal, SessionId, SnapshotOwner, VolumeEdit};
+use crate::model::{
+    Command, FeatureLevel, Refusal, SessionId, Snapshot, SnapshotId, SnapshotOwner, VolumeEdit,
+};
 use crate::state::State;
 
 fn edit(state: &mut State, edit: VolumeEdit) -> Result<(), Refusal> {
@@ -49,6 +51,23 @@ fn claims_of_snapshots_that_never_came_do_not_pile_up() {
     let volume = &state.volumes[&VOLUME];
     assert_eq!(volume.snapshots[1].owner, Some(SnapshotOwner::Schedule));
     assert_eq!(volume.claims.len(), 15);
+}
+
+#[test]
+fn a_writer_cannot_use_up_the_snapshots_of_a_schedule() {
+    let state = &mut state();
+    let first = state.volumes[&VOLUME].snapshots[0].clone();
+    let taken = (2..=1024).map(|id| Snapshot {
+        id: SnapshotId(id),
+        name: format!("s{id}"),
+        ..first.clone()
+    });
+    let volume = state.volume_mut(VOLUME).unwrap();
+    volume.snapshots.extend(taken);
+    volume.last_snapshot_id = SnapshotId(1024);
+    assert_eq!(apply(state, parse("snapshot 1 1 more")).unwrap_err(), Refusal::SNAPSHOT_LIMIT);
+    edit(state, claim("auto", SnapshotOwner::Schedule)).unwrap();
+    apply(state, parse("snapshot 1 1 auto")).unwrap();
 }
 
 #[test]

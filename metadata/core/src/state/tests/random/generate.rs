@@ -9,11 +9,12 @@ use uuid::Uuid;
 
 use crate::fixtures;
 use crate::model::{
-    AuditEntry, AuthorityId, Census, Clock, ClusterSetting, Command, CommandKind, Feed, Findings,
-    Forwarding, Head, Healing, HomePolicy, Incident, IssuedCredentials, LogPosition, Loss, Past,
-    Provision, RecordEdit, Ring, SessionId, Shortening, Site, Snapshot, SnapshotId, SnapshotOwner,
-    Step, StoreReport, Table, Task, Tenancy, Token, TokenId, Transaction, Volume, VolumeDefaults,
-    VolumeEdit, VolumeFormat, VolumeSetting, Window, WriterId, WriterRequestId, WriterSite,
+    AccessId, AuditEntry, AuthorityId, Census, Clock, ClusterSetting, Command, CommandKind, Feed,
+    Findings, Forwarding, Head, Healing, HomePolicy, Incident, IssuedCredentials, LogPosition,
+    Login, LoginId, LoginKind, Loss, Past, Provision, RecordEdit, Ring, SessionId, Shortening,
+    Site, Snapshot, SnapshotId, SnapshotOwner, Step, StoreReport, Table, Task, Tenancy, Token,
+    TokenId, Transaction, Volume, VolumeDefaults, VolumeEdit, VolumeFormat, VolumeSetting, Window,
+    WriterId, WriterRequestId, WriterSite,
 };
 use crate::model::{CredentialsId, Faults, SessionOrigin};
 use crate::state::State;
@@ -100,9 +101,8 @@ impl<'a> Generator<'a> {
             K::ForgetLostVolumes => C::ForgetLostVolumes,
             K::RecordStamp => C::RecordStamp(session, self.below(9)),
             K::ReportStore => C::ReportStore(peer, StoreReport { is_full: force, damage: self.below(2) }),
-            K::RecordChange => {
-                C::RecordChange(AuditEntry { at_ms: now_ms, user: name, host: "h".into(), change: "c".into() })
-            }
+            K::RecordChange => C::RecordChange(AuditEntry::by_peer("h", now_ms, name)),
+            K::RecordExport => C::RecordExport(volume, self.maybe(snapshot)),
             K::RecordIncident => {
                 C::RecordIncident(Incident { at_ms: now_ms, kind: name, subject: "s".into(), message: "m".into() })
             }
@@ -122,6 +122,17 @@ impl<'a> Generator<'a> {
             K::AddCredentials => C::AddCredentials(self.credentials(id, now_ms)),
             K::RenewCredentials => C::RenewCredentials { id, now_ms, authority: AuthorityId(id) },
             K::RevokeCredentials => C::RevokeCredentials(id),
+            K::AgeLedger => C::AgeLedger { elapsed_ms, now_ms },
+            K::AdoptCredentials => C::AdoptCredentials(self.credentials(id, now_ms)),
+            K::FixEnd => C::FixEnd(CredentialsId(id)),
+            K::ReviewAccess => C::ReviewAccess { revoke: force, kept: self.maybe(CredentialsId(id)) },
+            K::SetAuthorities => C::SetAuthorities { accepted: vec![AuthorityId(id)], kept: self.maybe(CredentialsId(id)) },
+            K::AddLogin => {
+                let login = Login { credentials: CredentialsId(id), kind: LoginKind::Token, created_ms: 0, expires_ms: elapsed_ms, is_adopted: force };
+                C::AddLogin(LoginId(id), login, AuthorityId(id))
+            }
+            K::RevokeLogin => C::RevokeLogin(LoginId(id)),
+            K::RecordUse => C::RecordUse(vec![AccessId::credentials(id)], now_ms),
             K::CreateVolume => C::CreateVolume { name, size, spec: self.maybe(Default::default()), key },
             K::CreateOwnVolume => C::CreateOwnVolume { credentials: id, name, size, key },
             K::Provision => C::Provision(Box::new(Provision { name, size, key, ..self.provision() })),
