@@ -15,7 +15,7 @@ export TORUS_BIN_DIR := $(abspath $(CARGO_TARGET_DIR))/$(PROFILE)
 CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint unit check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
-	test-upgrade test-golden test-api test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
+	test-upgrade test-golden test-api test-sso test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
 	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states soak-operator simulate simulate-codes simulate-history simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-operator simulate-sick simulate-room fuzz package image
 
@@ -128,6 +128,10 @@ test-console: build
 test-api: build
 	@tests/setup test-api
 	@tests/api/run $(if $(SHORT),--short)
+
+test-sso: build
+	@tests/setup $@
+	@tests/sso/run
 
 test-proxmox: build
 	@tests/setup test-proxmox

@@ -2,6 +2,7 @@
 
 pub mod console;
 pub mod ledger;
+pub mod password;
 mod request;
 #[cfg(test)]
 mod roles;

@@ -50,7 +50,8 @@ export const logInByLink = code => logIn(request('login', { method: 'POST', body
 
 byId('login').onsubmit = event => {
   event.preventDefault();
-  logIn(byId('password').value.trim());
+  const [name, password] = [byId('user-name').value.trim(), byId('password').value];
+  logIn(name ? request('login', { method: 'POST', body: JSON.stringify({ name, password }) }) : password.trim());
   byId('password').value = '';
 };
 
@@ -69,6 +70,12 @@ function onChange() {
   forget();
   redraw();
 }
+
+// It is empty without a provider. If it fails, so does the rest of the page, which says why.
+request('sso').then(
+  href => Object.assign(byId('sso'), { href, hidden: !href }),
+  () => {},
+);
 
 // Another tab has logged in or out.
 addEventListener('storage', ({ key }) => key === 'user' && onChange());

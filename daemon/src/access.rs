@@ -5,6 +5,7 @@
 //! first daemon, on its host, until the cluster is initialised.
 
 mod logins;
+mod passwords;
 mod records;
 mod start;
 
@@ -40,6 +41,8 @@ use uuid::Uuid;
 
 pub(crate) use self::logins::LoggedIn;
 use self::logins::SESSION_MS;
+use self::passwords::Passwords;
+pub(crate) use self::passwords::Rejection;
 use self::records::{Bookkeeper, Unrecorded};
 use self::start::{cannot_read, token_in};
 pub(crate) use self::start::{check_exposure, establish};
@@ -67,6 +70,7 @@ pub(crate) struct Access {
     /// Answers from the state that `users` reads.
     own: Arc<dyn MetadataService>,
     unrecorded: Mutex<Unrecorded>,
+    passwords: Passwords,
     /// The secret of the first token, until the cluster knows it.
     first_secret: Mutex<Option<Uuid>>,
 }
@@ -116,7 +120,7 @@ impl Access {
             Err(error) => return Err(cannot_read(&path, &error)),
         };
         let first_secret = Mutex::new(first.map(|token| token.secret));
-        let (links, unrecorded) = Default::default();
+        let (links, unrecorded, passwords) = Default::default();
         let access = Arc::new(Self {
             authorities,
             users,
@@ -126,6 +130,7 @@ impl Access {
             metadata,
             own,
             unrecorded,
+            passwords,
             first_secret,
         });
         tokio::spawn(

@@ -6,6 +6,7 @@ mod guards;
 mod routes;
 mod server;
 mod sessions;
+mod sso;
 mod visitor;
 
 use std::io;
@@ -29,6 +30,7 @@ use torus_metadata::{Member, MetadataService, host_of};
 use self::server::Server;
 use crate::access::Access;
 use crate::monitor::Monitor;
+use crate::oidc::Provider;
 use crate::options::HttpOptions;
 use crate::{listen, port};
 
@@ -39,6 +41,7 @@ pub(crate) struct Port {
     listener: TcpListener,
     tls: Option<WebTls>,
     proxies: Vec<IpAddr>,
+    provider: Option<Provider>,
     /// As the operator has written it.
     host: String,
     pub(crate) url: String,
@@ -74,7 +77,7 @@ impl HttpOptions {
         );
         let host = self.http_address.as_ref().map_or("", |it| host_of(it.as_str())).to_owned();
         let proxies = self.trusted_proxy.iter().map(IpAddr::to_canonical).collect();
-        Ok(Some(Port { listener, tls, proxies, host, url }))
+        Ok(Some(Port { listener, tls, proxies, provider: Provider::new(&self.oidc)?, host, url }))
     }
 }
 
@@ -146,12 +149,14 @@ pub(crate) fn api(
 
 /// Serves until `stop`. `access`: `None` in an insecure cluster.
 pub(crate) async fn serve(
-    Port { listener, tls, proxies, url, .. }: Port,
+    Port { listener, tls, proxies, provider, url, .. }: Port,
     monitor: Arc<Monitor>,
     api: Router,
     access: Option<Arc<Access>>,
     stop: CancellationToken,
 ) {
     tracing::info!(%url, "serving the page, /metrics and /healthz");
-    Server::new(routes::all(monitor, api, access), tls, proxies).run(listener, stop).await;
+    Server::new(routes::all(monitor, api, access, provider), tls, proxies)
+        .run(listener, stop)
+        .await;
 }

@@ -18,6 +18,7 @@ mod metadata_disk;
 mod monitor;
 mod mounted;
 mod nbd;
+mod oidc;
 mod options;
 mod outdated;
 mod own_address;
@@ -35,6 +36,6 @@ mod storage;
 mod threads;
 mod tickets;
 
-pub use options::{HttpOptions, Options};
+pub use options::{HttpOptions, OidcOptions, Options};
 pub use run::run;
 pub use size::new_store_size;

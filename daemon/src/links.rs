@@ -36,6 +36,13 @@ impl Links {
         is_local: bool,
         now_ms: u64,
     ) -> Link {
+        // A browser sends no fragment to the server (RFC 9110, section 7.1), so no proxy logs the code.
+        let url = format!("{}#login/{}", console.url, self.add(credentials, login, now_ms));
+        Link { url, tunnel: console.tunnel.map(|it| Tunnel { is_local, ..it }) }
+    }
+
+    /// Returns the code of a new link.
+    pub(crate) fn add(&self, credentials: Uuid, login: String, now_ms: u64) -> String {
         let (code, mut unused) = (Uuid::new_v4().simple().to_string(), self.unused.lock());
         unused.retain(|_, (end_ms, ..)| now_ms < *end_ms);
         let own: Vec<_> = unused.iter().filter(|(_, it)| it.1 == credentials).collect();
@@ -44,10 +51,7 @@ impl Links {
             unused.remove(&oldest);
         }
         unused.insert(fingerprint_of(code.as_bytes()), (now_ms + VALID_MS, credentials, login));
-        // A browser sends no fragment to the server (RFC 9110, section 7.1), so no proxy logs the code.
-        let url = format!("{}#login/{code}", console.url);
-        let tunnel = console.tunnel.map(|it| Tunnel { is_local, ..it });
-        Link { url, tunnel }
+        code
     }
 
     /// The login for which the code stands, if this is its first use and it is in time.

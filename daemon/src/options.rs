@@ -114,6 +114,37 @@ pub struct HttpOptions {
     /// Serve nothing over HTTP.
     #[arg(long, env = "TORUS_NO_HTTP", value_parser = clap::builder::BoolishValueParser::new())]
     pub no_http: bool,
+    #[command(flatten)]
+    pub oidc: OidcOptions,
+}
+
+/// Single sign-on for the console.
+#[derive(Debug, Args)]
+pub struct OidcOptions {
+    /// Let people log in to the console with this provider of OpenID Connect.
+    #[arg(long, value_name = "URL", env = "TORUS_OIDC_ISSUER")]
+    pub oidc_issuer: Option<String>,
+    /// The ID of the console at that provider.
+    #[arg(long, value_name = "ID", env = "TORUS_OIDC_CLIENT_ID")]
+    pub oidc_client_id: Option<String>,
+    /// File with the secret of that client, unless it is a public one.
+    #[arg(long, value_name = "FILE", env = "TORUS_OIDC_SECRET_FILE")]
+    pub oidc_secret_file: Option<PathBuf>,
+    /// Where browsers find the console of this daemon. The provider must allow a redirect to URL/sso/callback.
+    #[arg(long, value_name = "URL", env = "TORUS_OIDC_CONSOLE_URL")]
+    pub oidc_console_url: Option<String>,
+    /// The claim that has the groups of a person.
+    #[arg(long, value_name = "NAME", env = "TORUS_OIDC_GROUPS_CLAIM", default_value = "groups")]
+    pub oidc_groups_claim: String,
+    /// The groups whose members are admins.
+    #[arg(long, value_name = "GROUP", env = "TORUS_OIDC_ADMINS", value_delimiter = ',')]
+    pub oidc_admins: Vec<String>,
+    /// The groups whose members are operators.
+    #[arg(long, value_name = "GROUP", env = "TORUS_OIDC_OPERATORS", value_delimiter = ',')]
+    pub oidc_operators: Vec<String>,
+    /// The groups whose members are viewers.
+    #[arg(long, value_name = "GROUP", env = "TORUS_OIDC_VIEWERS", value_delimiter = ',')]
+    pub oidc_viewers: Vec<String>,
 }
 
 impl Options {
@@ -129,6 +160,11 @@ impl Options {
                 "other daemons cannot connect to {address}; set --peer-address to an address of this host, \
              and --listen-address to {address} to listen on all of its addresses"
             )));
+        }
+        if self.http.oidc.oidc_issuer.is_some() && self.is_insecure() {
+            return Err(Failure::usage(
+                "an insecure cluster has no logins; leave out --oidc-issuer",
+            ));
         }
         if self.moved_from.is_some() && self.peer_address.is_none() {
             return Err(Failure::usage(

@@ -189,7 +189,14 @@ fn a_disk_that_can_read_nothing_is_no_loss_of_data() {
     check(&mut cluster, &mut history);
     // No data was lost, so no restart is needed.
     drop(strace);
-    cluster.wait_for_health(0);
+    wait_until("the cluster is healthy", Duration::from_secs(90), || {
+        let health = cluster.ctl(&["health"]);
+        // Whether the disk counts as failing depends on how many reads failed before the peer counted as down.
+        if health.stdout.contains("peer clear-faults") {
+            cluster.ctl(&["peer", "clear-faults", &cluster.address(blind)]).success();
+        }
+        if health.code == 0 { Ok(()) } else { Err(health) }
+    });
     let scrubbed = cluster.ctl_json(&["scrub"]);
     assert_eq!(scrubbed["lost_blocks"], Value::Array(Vec::new()), "{scrubbed}");
 }

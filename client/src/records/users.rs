@@ -19,6 +19,7 @@ pub enum UserResult {
     Logins { logins: Vec<LoginRecord> },
     Recovered { id: Uuid, file: String },
     Revoked { id: Uuid, open_volumes: Vec<String> },
+    PasswordSet { id: Uuid },
     LoggedIn { password: String },
     Console { url: String },
     AuthorityChanged { peers: Vec<String> },
@@ -49,6 +50,8 @@ record! {
         used_ms: Option<u64> = None,
         /// Whether they end at `expires_ms` even if they are in use.
         fixed_end: bool = false,
+        /// Whether the user can log in to the console with a password.
+        has_password: bool = false,
         /// Whether they may have been revoked before the metadata was restored.
         unconfirmed: bool = false,
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use torus_metadata::{AccessId, Command, FeatureLevel, Ledger, LoginId, Queries};
+use torus_metadata::{AccessId, Command, CredentialsId, FeatureLevel, Ledger, LoginId, Queries};
 use uuid::Uuid;
 
 use crate::Failure;
@@ -41,6 +41,7 @@ pub async fn list_credentials(
     let records = found.iter().map(|it| CredentialsRecord {
         used_ms: term(it.id).and_then(|term| term.used_ms),
         fixed_end: term(it.id).is_some_and(|term| term.is_fixed),
+        has_password: ledger.passwords.contains_key(&CredentialsId(it.id)),
         unconfirmed: is_unconfirmed(it.id),
         ..credentials(it, &volumes)
     });

@@ -3,16 +3,19 @@
 //! People log in to see why a cluster has no majority. So a login that cannot be recorded is issued without an ID, as
 //! those of earlier releases were, and gets its record when it is used.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
 use torus_client::clock::{now_ms, utc};
+use torus_client::credentials::VALID;
 use torus_client::credentials::request::Answer;
 use torus_client::users::console::VALID_MS as LINK_MS;
 use torus_dial::{Caller, User};
 use torus_metadata::{
-    AccessId, AuditEntry, AuthorityId, Command, CredentialsId, Error, Login, LoginId, LoginKind,
+    AccessId, AuditEntry, AuthorityId, Command, CredentialsId, Error, IssuedCredentials, Login,
+    LoginId, LoginKind, Queries,
 };
 use uuid::Uuid;
 
@@ -124,11 +127,46 @@ impl Access {
         )
     }
 
+    /// Returns the code of a link for a user whom a provider of single sign-on has vouched for. The user gets credentials
+    /// without a certificate, and loses any with another role.
+    pub(crate) async fn admit_vouched(&self, user: User, address: IpAddr) -> Result<String, Error> {
+        let mut id = None;
+        for known in self.metadata.credentials().await? {
+            if known.user.name != user.name || known.is_revoked {
+                continue;
+            }
+            if known.user == user && self.users.are_valid(known.id) {
+                id = Some(known.id);
+            } else {
+                self.metadata.execute(Command::RevokeCredentials(known.id)).await?;
+            }
+        }
+        let (is_new, id) = (id.is_none(), id.unwrap_or_else(Uuid::new_v4));
+        let caller = Caller { user: Some(Arc::new((id, user.clone()))), address };
+        if is_new {
+            let (created_ms, authority) = (now_ms(), Some(self.authorities.signer()));
+            let expires_ms = created_ms + VALID.as_secs() * 1000;
+            let change = format!("create credentials {id} of {user} by single sign-on");
+            let new = IssuedCredentials {
+                id,
+                user,
+                created_ms,
+                expires_ms,
+                is_revoked: false,
+                authority,
+            };
+            self.metadata.execute(Command::AddCredentials(new)).await?;
+            self.users.outbox().add(AuditEntry::by(&caller, created_ms, change));
+        }
+        let secret = self.log_in(Some(&caller), id, LoginKind::Link, LINK_MS).await;
+        Ok(self.links.add(id, secret, now_ms()))
+    }
+
     /// Exchanges the code of a link for the password of a session.
     pub(crate) async fn redeem_link(
         self: &Arc<Self>,
         code: &str,
-        address: std::net::IpAddr,
+        address: IpAddr,
     ) -> Option<String> {
         let LoggedIn { id, user, .. } =
             self.check_login(&self.links.redeem(code, now_ms())?).await?;

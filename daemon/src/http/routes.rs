@@ -13,14 +13,20 @@ use bytes::Bytes;
 use torus_client::status::trends::Span;
 use torus_metadata::Observer;
 
-use super::{files, guards, sessions};
+use super::{files, guards, sessions, sso};
 use crate::access::Access;
 use crate::monitor::Monitor;
+use crate::oidc::Provider;
 use crate::storage::StoreState;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub(super) fn all(monitor: Arc<Monitor>, api: Router, access: Option<Arc<Access>>) -> Router {
+pub(super) fn all(
+    monitor: Arc<Monitor>,
+    api: Router,
+    access: Option<Arc<Access>>,
+    provider: Option<Provider>,
+) -> Router {
     let file = |kind: &'static str, text: &'static str| get(([(CONTENT_TYPE, kind)], text));
     let api = api
         .layer(from_fn_with_state(access.clone(), guards::of_api))
@@ -33,6 +39,7 @@ pub(super) fn all(monitor: Arc<Monitor>, api: Router, access: Option<Arc<Access>
     console
         .route("/login", post(sessions::log_in).with_state(access.clone()))
         .route("/logout", post(sessions::log_out).with_state(access.clone()))
+        .merge(sso::routes(provider, access.clone()))
         .route("/page.json", get(page))
         .route("/charts/{span}/page.json", get(charts))
         .route("/volumes/{name}/page.json", get(volume_page))

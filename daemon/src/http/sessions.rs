@@ -6,21 +6,30 @@ use std::time::Duration;
 use axum::Extension;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
+use axum::http::header::RETRY_AFTER;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
 use tokio::time::timeout;
 use torus_client::clock::now_ms;
 use torus_dial::Caller;
 use torus_metadata::AuditEntry;
 
+use super::connections::source_of;
 use super::guards::logged_in;
 use super::visitor::Visitor;
-use crate::access::{Access, LoggedIn};
+use crate::access::{Access, LoggedIn, Rejection};
 
 const BODY_MAX: usize = 1 << 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Exchanges the code of a link for a password.
+#[derive(Deserialize)]
+struct Form {
+    name: String,
+    password: String,
+}
+
+/// Exchanges the code of a link, or a name and a password in JSON, for the secret of a session.
 pub(super) async fn log_in(
     State(access): State<Option<Arc<Access>>>,
     Extension(Visitor { address, .. }): Extension<Visitor>,
@@ -31,6 +40,22 @@ pub(super) async fn log_in(
         return (StatusCode::PAYLOAD_TOO_LARGE, text).into_response();
     };
     if let Some(access) = access {
+        if let Ok(Form { name, password }) = serde_json::from_slice(&code) {
+            return match access
+                .log_in_by_password(&name, password, address, source_of(address))
+                .await
+            {
+                Ok(secret) => secret.into_response(),
+                Err(Rejection::Wrong) => {
+                    (StatusCode::UNAUTHORIZED, "The name or the password is wrong.\n")
+                        .into_response()
+                }
+                Err(Rejection::TooManyAttempts) => {
+                    let text = "Too many wrong passwords. Wait a minute, or run 'torusctl console' for a link.\n";
+                    (StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, "60")], text).into_response()
+                }
+            };
+        }
         if let Some(password) = access.redeem_link(&String::from_utf8_lossy(&code), address).await {
             return password.into_response();
         }

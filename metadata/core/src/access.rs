@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tonic::Status;
 use torus_blockstore::VolumeId;
-use torus_dial::{Access, Caller, Duty, Quota, User};
+use torus_dial::{Access, Caller, Duty, Name, Quota, User};
 use uuid::Uuid;
 
 pub use self::commands::{admit, describe, may_execute};
 pub use self::outbox::AuditOutbox;
 use crate::clock::now_ms;
-use crate::model::{AccessId, CredentialsId, End, Privilege, Tenancy, Term, Volume};
+use crate::model::{AccessId, CredentialsId, End, Privilege, ProtectedKey, Tenancy, Term, Volume};
 use crate::replica::Replica;
 use crate::state::State;
 
@@ -57,6 +57,11 @@ impl Users {
     /// The term of a record, as far as this member knows.
     pub fn term(&self, id: AccessId) -> Option<Term> {
         self.0.read().state.term(id).copied()
+    }
+
+    /// The credentials of the user with this name that have a password, and that password.
+    pub fn password_of(&self, name: &Name) -> Option<(Uuid, ProtectedKey)> {
+        self.0.read().state.password_of(name).map(|(id, key)| (id.0, key.clone()))
     }
 
     pub fn has_record(&self, id: Uuid) -> bool {

@@ -506,6 +506,7 @@ impl State {
             Command::ReviewAccess { revoke, kept } => self.review_access(revoke, kept),
             Command::SetAuthorities { accepted, kept } => self.set_authorities(accepted, kept),
             Command::AddLogin(id, login, authority) => self.add_login(id, login, authority),
+            Command::SetPassword(id, password) => self.set_password(id, password),
             Command::RevokeLogin(id) => self.revoke_login(id),
             Command::RecordUse(ids, now_ms) => self.record_use(&ids, now_ms),
             Command::ChangeVolume { volume, settings } => self.change_volume(volume, settings),

@@ -45,6 +45,35 @@ fn each_login_is_listed_and_ends_by_itself() {
 }
 
 #[test]
+fn a_password_logs_in_until_it_is_changed_and_cannot_be_guessed() {
+    let mut cluster = single();
+    let (port, file) = (http_port(&mut cluster, 0), cluster.folder().join("password"));
+    login(&cluster, "ann", "--role operator");
+    let set = |password: &str| {
+        fs::write(&file, format!("\u{feff}{password}\r\n")).unwrap();
+        cluster.ctl_line(&format!("client password ann --password-file {}", file.display()))
+    };
+    let log_in = |name: &str, password: &str| {
+        curl(
+            port,
+            "/login",
+            &["-d", &serde_json::json!({ "name": name, "password": password }).to_string()],
+        )
+    };
+    assert_refused(&set("short"), crate::refused::USAGE, "15 to 128");
+    set("the first password").success();
+    let session = format!("Authorization: Bearer {}", log_in("Ann", "the first password"));
+    assert_eq!(send(port, &[&session], "GET /user").1["user"], "operator/ann");
+    set("the second password").success();
+    assert_eq!(send(port, &[&session], "GET /user").0, 401);
+    assert_eq!(log_in("ann", "the first password"), log_in("nobody", "the second password"));
+    wait_for_entries(&cluster, "refused: log in as operator/ann", 1);
+    let answers: Vec<_> = (0..15).map(|_| log_in("ann", "a guess")).collect();
+    assert!(answers[7].contains("is wrong") && answers[14].contains("Too many"), "{answers:?}");
+    assert!(log_in("ann", "the second password").contains("Too many"));
+}
+
+#[test]
 fn open_connections_end_with_credentials_whose_end_is_fixed() {
     let mut cluster = single();
     cluster.create_volume("db", "8MiB");

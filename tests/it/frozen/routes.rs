@@ -12,6 +12,10 @@ const WITHOUT_ROUTE: &[(&[&str], &str)] = &[
     (&["client recover", "credentials recover"], "reads the key in a data directory"),
     (&["metadata"], "saves the metadata to a file, or belongs to its recovery from one"),
     (&["client review", "credentials review"], "belongs to the recovery of the metadata"),
+    (
+        &["client password", "credentials password"],
+        "a token must not be able to get itself a password",
+    ),
     (&["backup offline"], "works without a cluster"),
     (&["init"], "runs before there are credentials"),
     (&["volume export", "volume set-key"], "needs files or keys that only this host has"),

@@ -51,6 +51,18 @@ pub(crate) enum CredentialsCommand {
         #[command(flatten)]
         missing: IfExists,
     },
+    /// Set the password with which a user logs in to the console; that ends the user's sessions
+    Password {
+        /// The user or the ID, as 'torusctl credentials list' shows them
+        #[arg(value_name = "NAME|ID")]
+        name: String,
+        /// File with the password [default: ask for it]
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
+        /// Remove the password
+        #[arg(long, conflicts_with = "password_file")]
+        remove: bool,
+    },
     /// List the tokens of the API, and the sessions and links of the console
     Logins {
         /// Only those of this user, or of the credentials with this ID

@@ -9,7 +9,7 @@ use torus_client::cluster::Cluster;
 use torus_client::records::users::{CredentialsRecord, UserResult};
 use torus_client::text::count;
 use torus_client::users::console::{self, Link, Tunnel};
-use torus_client::users::{NewCredentials, ledger};
+use torus_client::users::{NewCredentials, ledger, password};
 use torus_client::{Failure, users};
 use torus_host::output;
 
@@ -62,6 +62,17 @@ pub(super) async fn manage(
             existing.accept(Ok(create(cluster, new).await?))
         }
         CredentialsCommand::List { name } => list(cluster, name.as_deref()).await,
+        CredentialsCommand::Password { name, password_file, remove } => {
+            let new = (!remove).then(|| password::read(password_file.as_deref())).transpose()?;
+            let (id, user) = password::set(cluster, name, new.as_deref()).await?;
+            let text = match remove {
+                true => format!("{user} has no password now.\n"),
+                false => {
+                    format!("{user} can now log in to the console with the name {}.\n", user.name)
+                }
+            };
+            Ok(Report::new(text, UserResult::PasswordSet { id }))
+        }
         CredentialsCommand::Logins { name } => logins(cluster, name.as_deref()).await,
         CredentialsCommand::RevokeLogin { id } => {
             ledger::revoke_login(cluster, *id).await?;

@@ -50,6 +50,7 @@ impl Image {
         self.state.tables.remove(&crate::model::Table::Secrets);
         // The digest of a request would let them guess a passphrase in it.
         self.state.tables.remove(&crate::model::Table::Requests);
+        self.state.ledger.iter_mut().for_each(|ledger| ledger.passwords.clear());
         self
     }
 

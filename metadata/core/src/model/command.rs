@@ -591,4 +591,7 @@ pub enum Command {
     /// These were used at this time, in milliseconds since 1970.
     #[n(136)]
     RecordUse(#[n(0)] Vec<AccessId>, #[n(1)] u64),
+    /// Sets or removes the [password](super::Ledger::passwords) of a user, and ends that user's sessions of the console.
+    #[n(137)]
+    SetPassword(#[n(0)] CredentialsId, #[n(1)] Option<ProtectedKey>),
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
-use super::{AuthorityId, CredentialsId, TokenId};
+use super::{AuthorityId, CredentialsId, ProtectedKey, TokenId};
 
 /// Exists from [level 11](super::FeatureLevel::ACCESS) on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -26,6 +26,9 @@ pub struct Ledger {
     /// The generation in which a daemon has last reported them.
     #[n(5)]
     pub reported_in: u64,
+    /// The passwords for the console, each as a random key that it protects. No answer or backup has these keys.
+    #[n(6)]
+    pub passwords: BTreeMap<CredentialsId, ProtectedKey>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]

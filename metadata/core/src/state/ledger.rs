@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use super::{Change, State};
 use crate::model::{
-    AccessId, Answer, AuthorityId, Command, CredentialsId, End, FeatureLevel, Ledger, Refusal, Term,
+    AccessId, Answer, AuthorityId, Command, CredentialsId, End, FeatureLevel, Ledger, ProtectedKey,
+    Refusal, Term,
 };
 
 /// How long credentials are listed as expired.
@@ -122,6 +123,9 @@ impl State {
         if let Some(ledger) = &mut self.ledger {
             ledger.terms.retain(|id, _| !ids.contains(id));
             ledger.logins.retain(|id, _| !ids.contains(&AccessId::Login(*id)));
+            ledger.passwords.retain(|id, _| {
+                ledger.terms.get(&AccessId::Credentials(*id)).is_some_and(|it| it.end.is_none())
+            });
         }
         self.tokens.retain(|id, _| !ids.contains(&AccessId::JoinToken(*id)));
         self.credentials.retain(|it| !ids.contains(&AccessId::credentials(it.id)));
@@ -241,7 +245,8 @@ impl State {
     }
 
     pub(super) fn show_ledger(&self) -> Answer {
-        let ledger = self.ledger.clone().unwrap_or_default();
+        let mut ledger = self.ledger.clone().unwrap_or_default();
+        ledger.passwords.values_mut().for_each(ProtectedKey::conceal);
         Answer::Ledger { ledger, generation: self.generation, revision: self.revision }
     }
 

@@ -1,7 +1,11 @@
-//! The tokens of the API, and the sessions and links of the console.
+//! The tokens of the API, and the sessions, links and passwords of the console.
+
+use torus_dial::Name;
 
 use super::{Change, State};
-use crate::model::{AccessId, AuthorityId, CredentialsId, End, Login, LoginId, Refusal};
+use crate::model::{
+    AccessId, AuthorityId, CredentialsId, End, Login, LoginId, LoginKind, ProtectedKey, Refusal,
+};
 
 /// Of one set of credentials. A further one replaces the one that has been idle longest.
 const LOGINS_MAX: usize = 1000;
@@ -46,6 +50,39 @@ impl State {
         }
         self.end_terms(&[AccessId::Login(id)], End::Revoked);
         Change::nothing()
+    }
+
+    /// People log in by name, so a name has one password.
+    pub(super) fn set_password(
+        &mut self,
+        id: CredentialsId,
+        password: Option<ProtectedKey>,
+    ) -> Result<Change, Refusal> {
+        let known = self.find_credentials(id.0).filter(|_| self.has_valid_credentials(id.0));
+        let former =
+            self.password_of(&known.ok_or(Refusal::NoSuchCredentials)?.user.name).map(|(id, _)| id);
+        let is_session =
+            |id: &LoginId| self.find_login(*id).is_some_and(|it| it.kind == LoginKind::Session);
+        let logins = former.into_iter().flat_map(|former| self.logins_of(former));
+        let sessions: Vec<_> = logins.filter(is_session).map(AccessId::Login).collect();
+        self.end_terms(&sessions, End::Revoked);
+        if let Some(ledger) = self.ledger_mut() {
+            ledger.passwords.retain(|id, _| Some(*id) != former);
+            ledger.passwords.extend(password.map(|password| (id, password)));
+        }
+        Change::nothing()
+    }
+
+    pub(crate) fn password_of(&self, name: &Name) -> Option<(CredentialsId, &ProtectedKey)> {
+        let is_named = |id: &CredentialsId| {
+            self.find_credentials(id.0).is_some_and(|it| it.user.name == *name)
+        };
+        self.ledger
+            .as_ref()?
+            .passwords
+            .iter()
+            .find(|(id, _)| is_named(id))
+            .map(|(id, key)| (*id, key))
     }
 
     pub(crate) fn find_login(&self, id: LoginId) -> Option<&Login> {

@@ -88,6 +88,9 @@ impl Command {
             Self::FixEnd(id) => cluster(11, ADMIN).audit(|c| format!("fix the end of credentials {}", c.credentials(id.0))),
             Self::ReviewAccess { revoke, .. } => cluster(11, ADMIN)
                 .audit(move |_| format!("{} all unconfirmed access", if *revoke { "revoke" } else { "confirm" })),
+            Self::SetPassword(id, password) => cluster(11, ADMIN).audit(|c| {
+                format!("{} the password of credentials {}", if password.is_some() { "set" } else { "remove" }, c.credentials(id.0))
+            }),
             Self::RevokeLogin(id) => cluster(11, LoginOwner(*id)).audit(|c| format!("revoke {}", c.login(*id))),
             // The daemon names the user in the audit trail.
             Self::AdoptCredentials(_) | Self::SetAuthorities { .. } | Self::AddLogin(..) | Self::RecordUse(..) => {

@@ -131,6 +131,7 @@ impl<'a> Generator<'a> {
                 let login = Login { credentials: CredentialsId(id), kind: LoginKind::Token, created_ms: 0, expires_ms: elapsed_ms, is_adopted: force };
                 C::AddLogin(LoginId(id), login, AuthorityId(id))
             }
+            K::SetPassword => C::SetPassword(CredentialsId(id), key),
             K::RevokeLogin => C::RevokeLogin(LoginId(id)),
             K::RecordUse => C::RecordUse(vec![AccessId::credentials(id)], now_ms),
             K::CreateVolume => C::CreateVolume { name, size, spec: self.maybe(Default::default()), key },
