@@ -21,7 +21,6 @@ import {
   now,
   tabs,
   volumeLink,
-  withCommands,
   withNote,
 } from './widgets.js';
 
@@ -133,11 +132,7 @@ const EVENTS = {
       it => it.kind,
       (kind, it) => badge(it.severity, kind),
     ),
-    text(
-      'What',
-      it => it.message,
-      message => withCommands(capitalised(message)),
-    ),
+    text('What', it => capitalised(it.message)),
   ],
 };
 

@@ -53,7 +53,7 @@ function remedy(cluster, { code, subject, hosts, volumes }) {
 
 /** @type {(cluster: Row, problem: Row) => HTMLElement} */
 export function problemCard(cluster, problem) {
-  const { severity, since_ms, volumes } = problem;
+  const { severity, since_ms, volumes, commands } = problem;
   const [[what, task], next] = [parts(problem), remedy(cluster, problem)];
   const all =
     volumes.length > VOLUMES_NAMED &&
@@ -64,8 +64,8 @@ export function problemCard(cluster, problem) {
     element(
       'div',
       {},
-      element('h2', {}, withCommands(what)),
-      task && element('p', {}, withCommands(task)),
+      element('h2', {}, withCommands(what, commands)),
+      task && element('p', {}, withCommands(task, commands)),
       element(
         'p.about',
         {},

@@ -5,7 +5,7 @@ import { createToken } from './actions/hosts.js';
 import { addReceiver, ofReceiver } from './actions/receivers.js';
 import { settingsForm } from './actions/settings.js';
 import { addStore, ofStore } from './actions/stores.js';
-import { addUser, revoke, revokeToken } from './actions/users.js';
+import { addUser, revoke, revokeLogin, revokeToken } from './actions/users.js';
 import { element } from './dom.js';
 import { capitalised, rate, span, whole } from './format.js';
 import { actions, number, table, text, word } from './table.js';
@@ -14,6 +14,28 @@ import { ago, badge, card, facts, fromApi, heading, link, withNote } from './wid
 /** @typedef {import('./api.js').Row} Row */
 
 const RELOAD_MS = 5000;
+
+const LAST_USE = word(
+  'Last used',
+  it => it.used_ms ?? 0,
+  ms => (ms ? ago(ms) : 'not yet'),
+);
+
+/** @type {import('./table.js').Table} */
+const LOGINS = {
+  name: 'logins',
+  key: it => it.id,
+  sort: 'User',
+  empty: 'There are none.',
+  columns: [
+    text('User', it => it.user),
+    word('Kind', it => it.kind),
+    word('Issued', it => it.created_ms, ago),
+    word('Expires', it => it.expires_ms, ago),
+    LAST_USE,
+    actions(revokeLogin),
+  ],
+};
 
 /** @type {import('./table.js').Table} */
 const USERS = {
@@ -26,6 +48,7 @@ const USERS = {
     text('Volumes', it => it.volumes),
     word('Issued', it => it.created_ms, ago),
     word('Expires', it => it.expires_ms, ago),
+    LAST_USE,
     actions(revoke),
   ],
 };
@@ -157,6 +180,11 @@ export const settings = cluster => [
     'Users',
     addUser(),
     fromApi('users', it => table(USERS, it.credentials), RELOAD_MS),
+  ),
+  card(
+    'Logins',
+    null,
+    fromApi('logins', it => table(LOGINS, it.logins), RELOAD_MS),
   ),
   card(
     'Tokens for new hosts',

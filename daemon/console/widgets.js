@@ -94,11 +94,13 @@ export function copyable(text) {
 }
 
 /**
- * A message of the daemon, whose commands can be copied.
- * @param {string} text
+ * A text in which these commands can be copied. A text with words of a server or a client needs that list.
+ * @type {(text: string, commands?: string[]) => Content}
  */
-export const withCommands = text =>
-  text.split(/'(torusctl [^']*)'/).map((part, at) => (at % 2 ? copyable(part) : part));
+export const withCommands = (text, commands) =>
+  text
+    .split(/'(torusctl [^']*)'/)
+    .map((part, at) => (at % 2 === 0 ? part : !commands || commands.includes(part) ? copyable(part) : `'${part}'`));
 
 /** @type {(what: string, error: Error) => HTMLElement} */
 export const unreadable = (what, error) =>

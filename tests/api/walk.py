@@ -4,6 +4,7 @@ import sys
 import time
 from collections.abc import Callable
 
+import httpx
 from torus import AuthenticatedClient, models
 from torus.api.backups import create_backup, delete_backup, list_backups, restore_backup, verify_backup
 from torus.api.events import list_events
@@ -51,6 +52,38 @@ def wait_for[T](what: str, seconds: int, find: Callable[[], T]) -> T:
         assert time.monotonic() < deadline, f"waited in vain for {what}"
         time.sleep(0.2)
     return found
+
+
+class Auditor:
+    """Checks that each change that succeeds adds to the audit trail."""
+
+    # These only read or check, although they are no GET.
+    HARMLESS = ("/verify", "/check-removal", "/scrubs")
+
+    def __init__(self) -> None:
+        self.http = httpx.Client(base_url=sys.argv[1], headers={"Authorization": f"Bearer {sys.argv[2]}"})
+        self.last = 0
+
+    def has_grown(self) -> bool:
+        former = self.last
+        changes = self.http.get("/api/v1/audit", params={"after": former}).json()["changes"]
+        self.last = changes[-1]["number"] if changes else former
+        return self.last > former
+
+    def before(self, request: httpx.Request) -> None:
+        if request.method != "GET":
+            self.has_grown()
+
+    def after(self, response: httpx.Response) -> None:
+        method, path = response.request.method, response.request.url.path
+        if method != "GET" and response.status_code == 200 and not path.endswith(self.HARMLESS):
+            response.read()
+            if response.json().get("changed", True):
+                wait_for(f"the entry of {method} {path} in the audit trail", 10, self.has_grown)
+
+
+auditor = Auditor()
+client.get_httpx_client().event_hooks = {"request": [auditor.before], "response": [auditor.after]}
 
 
 def has_succeeded(started: models.Job) -> bool:

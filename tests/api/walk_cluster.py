@@ -10,6 +10,7 @@ from torus.api.cluster import get_cluster, lend_reserve, set_cluster
 from torus.api.jobs import list_jobs
 from torus.api.join_tokens import create_join_token, list_join_tokens, revoke_join_token
 from torus.api.load import list_loads
+from torus.api.logins import get_login, list_logins, revoke_login
 from torus.api.members import get_members
 from torus.api.mirrors import add_mirror, get_mirror, remove_mirror
 from torus.api.peers import begin_maintenance, end_maintenance, get_peer, transfer_leader
@@ -44,6 +45,9 @@ def settings() -> None:
 def users_and_receivers() -> None:
     done(create_credentials.sync(client=client, body=models.CredentialsCreation("eve", models.RoleName.VIEWER)))
     assert expect(models.CredentialsRecord, get_credentials.sync("eve", client=client)).user == "viewer/eve"
+    [login] = expect(models.Logins, list_logins.sync(client=client, name="eve")).logins
+    done(revoke_login.sync(login.id, client=client))
+    assert expect(models.Error, get_login.sync(login.id, client=client)).code == "not-found"
     done(revoke_credentials.sync("eve", client=client))
     assert expect(models.Error, get_credentials.sync("eve", client=client)).code == "not-found"
     token = expect(models.CreatedJoinToken, create_join_token.sync(client=client, body=models.JoinTokenCreation()))

@@ -296,6 +296,7 @@ def add_a_viewer_who_looks_from_another_host(it: Console, lab: Lab) -> None:
         eve.page.keyboard.press("Enter")
         expect(eve.page.locator("main")).to_contain_text(answer)
     eve.refuses("Create a volume", "The role of viewer/eve does not allow this")
+    expect(it.button("End token of viewer/eve")).to_be_visible()
     it.do("Revoke viewer/eve", "client revoke", confirm="viewer/eve")
     expect(eve.page.locator("#password")).to_be_visible()
     expect(eve.view).to_be_empty()

@@ -1,6 +1,7 @@
 //! Access ends when it is ended, the audit trail has everything, and nobody takes what belongs to others.
 
 mod endings;
+mod hostile;
 mod outside;
 mod roles;
 mod trail;

@@ -61,6 +61,10 @@ impl Webhook {
         this
     }
 
+    pub(crate) fn texts(&self) -> String {
+        self.messages.lock().unwrap().iter().filter_map(|it| it["text"].as_str()).collect()
+    }
+
     /// Waits until exactly so many problems with this code have `began` or `ended`.
     #[track_caller]
     pub(crate) fn wait_for(&self, list: &str, code: &str, count: usize) {

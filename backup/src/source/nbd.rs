@@ -10,6 +10,7 @@ use reqwest::Url;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
+use torus_base::Foreign;
 
 use crate::error::Cause;
 
@@ -216,7 +217,9 @@ async fn option(
         let mut header = take(socket, 20).await?.split_off(12);
         match (header.get_u32(), take(socket, header.get_u32()).await?) {
             (REP_ACK, _) => return Ok(Ok(replies)),
-            (REP_ERROR.., text) => return Ok(Err(String::from_utf8_lossy(&text).into_owned())),
+            (REP_ERROR.., text) => {
+                return Ok(Err(Foreign::new(String::from_utf8_lossy(&text)).to_string()));
+            }
             (_, reply) => replies.push(reply),
         }
     }

@@ -223,6 +223,8 @@ pub struct Problem {
     pub severity: Severity,
     /// What is wrong and what to do, in one line.
     pub message: String,
+    /// The commands that the message advises. Any others in it are quoted from a server or a client.
+    pub commands: Vec<String>,
     /// Tells apart problems with the same code. Unlike the message, it stays while the problem lasts.
     #[serde(skip)]
     pub subject: String,
@@ -269,10 +271,12 @@ impl ProblemCode {
             code if code <= Self::VotersChanging => Severity::Warning,
             _ => Severity::Notice,
         };
+        let message = message.into();
         Problem {
             code: self,
             severity,
-            message: message.into(),
+            commands: commands_in(&message),
+            message,
             subject: String::new(),
             extent: 0,
             hosts: Vec::new(),
@@ -282,7 +286,23 @@ impl ProblemCode {
     }
 }
 
+/// The commands in plain quotes.
+fn commands_in(advice: &str) -> Vec<String> {
+    let starts = advice.split("'torusctl ").skip(1);
+    starts.filter_map(|rest| Some(format!("torusctl {}", rest.split_once('\'')?.0))).collect()
+}
+
 impl Problem {
+    /// The message contains these words of somebody else. They are no advice, whatever they say.
+    pub(super) fn quoting(self, foreign: &str) -> Self {
+        Self { commands: commands_in(&self.message.replacen(foreign, "", 1)), ..self }
+    }
+
+    pub(super) fn add_advice(&mut self, advice: &str) {
+        self.message += &format!("; {advice}");
+        self.commands.extend(commands_in(advice));
+    }
+
     #[must_use]
     pub fn with_extent(self, extent: u64) -> Self {
         Self { extent, ..self }

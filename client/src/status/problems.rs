@@ -86,11 +86,11 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
 }
 
 fn of_receiver(Row { key: name, value, .. }: &Row<Receiver>) -> Option<Problem> {
+    let failure = value.failure.as_ref()?;
     let message = format!(
-        "notifications do not reach {name}: {}: correct that, and run 'torusctl notify test {name}'",
-        value.failure.as_ref()?
+        "notifications do not reach {name}: {failure}: correct that, and run 'torusctl notify test {name}'"
     );
-    Some(ProblemCode::NotifyFailing.problem(message).about(name))
+    Some(ProblemCode::NotifyFailing.problem(message).quoting(failure).about(name))
 }
 
 #[cfg(test)]

@@ -94,3 +94,13 @@ export const revokeToken = ({ id }) =>
       changes: () => [['DELETE', `join-tokens/${id}`]],
     }),
   );
+
+/** @param {Row} login */
+export const revokeLogin = ({ id, kind, user: name }) =>
+  action('End', `${kind} of ${name}`, 'revoke_login', () =>
+    ask({
+      title: `End this ${kind} of ${name}`,
+      commands: () => [['client', 'revoke-login', id]],
+      changes: () => [['DELETE', `logins/${id}`]],
+    }),
+  );

@@ -26,6 +26,7 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         problems.extend(job.failure.iter().map(|(_, error)| {
             ProblemCode::JobFailing
                 .problem(format!("{what} is failing and will be retried: {error}{advice}"))
+                .quoting(error)
                 .about(&what)
                 .affecting(backups.names(&job.volumes))
         }));
@@ -38,6 +39,7 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
                     "{peers} cannot open backup store {name}; {first}: check the mount or the \
                      network there; for a new address or keys, see 'torusctl backup store set --help'"
                 ))
+                .quoting(first)
                 .about(name)
         }));
     }
@@ -96,7 +98,7 @@ fn of_damage(target: &Target) -> Option<Problem> {
              {volume} --store {store}'"
         )
     }));
-    Some(ProblemCode::BackupFailed.problem(message).about(subject))
+    Some(ProblemCode::BackupFailed.problem(message).quoting(failure).about(subject))
 }
 
 fn of_mirror(backups: &BackupStatus, name: &str, mirror: &Mirror) -> Option<Problem> {
@@ -136,8 +138,12 @@ fn unlocked(backups: &BackupStatus) -> Option<Problem> {
         0 => String::new(),
         others => format!(" and {}", count(others, "other volume")),
     };
-    Some(ProblemCode::BackupUnlocked.problem(format!(
-        "the backups of {volume}{others} cannot be locked, which will be retried: {error}; \
+    Some(
+        ProblemCode::BackupUnlocked
+            .problem(format!(
+                "the backups of {volume}{others} cannot be locked, which will be retried: {error}; \
          check that the bucket has Object Lock, and that the keys may set a retention"
-    )))
+            ))
+            .quoting(error),
+    )
 }

@@ -29,16 +29,17 @@ pub(super) fn of_clients(volumes: &[Volume]) -> impl Iterator<Item = Problem> {
             Disconnect::Failed => "see the log of that program",
         };
         let affected: Vec<_> = all.iter().map(|it| it.name.as_str()).collect();
+        let owners = some_names(owners.into_iter());
         let problem = ProblemCode::ClientLost.problem(format!(
             "the client of {} {} ({}) {}: {task}; if no client is to return, run 'torusctl volume \
              forget-client {}'",
             if all.len() == 1 { "volume" } else { "volumes" },
             names(all.iter().copied()),
-            some_names(owners.into_iter()),
+            owners,
             disconnect(cause),
             if all.len() > NAMED_MAX { "\"*\"".to_owned() } else { affected.join(" ") },
         ));
-        problem.about(host).with_extent(all.len() as u64).affecting(affected)
+        problem.quoting(&owners).about(host).with_extent(all.len() as u64).affecting(affected)
     })
 }
 

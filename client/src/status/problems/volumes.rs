@@ -297,7 +297,7 @@ fn of_losses(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem> {
     let of_volumes = first.chunks(1).chain([rest]).filter_map(of_damaged);
     let mut problems: Vec<_> = of_volumes.chain(of_pieces).collect();
     if let Some(offer) = readmission(&store.metadata.sacrifices) {
-        problems.iter_mut().for_each(|problem| problem.message += &format!("; {offer}"));
+        problems.iter_mut().for_each(|problem| problem.add_advice(&offer));
     }
     problems
 }

@@ -4,17 +4,23 @@ mod generate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use expect_test::expect;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use strum::VariantArray;
 use torus_blockstore::VolumeId;
+use torus_dial::{Caller, Name, Role, User};
+use uuid::Uuid;
 
 use self::generate::Generator;
+use crate::access::{admit, may_execute};
 use crate::fixtures::round_trip;
-use crate::machine::Machine;
 use crate::machine::image::Image;
-use crate::model::{Command, CommandKind, Event, FeatureLevel, Session, SessionId, Volume};
+use crate::machine::{Machine, Proposal};
+use crate::model::{
+    Command, CommandKind, Event, FeatureLevel, RequestId, Session, SessionId, Volume,
+};
 use crate::state::{Action, State};
 
 const COMMANDS_PER_SEED: usize = 600;
@@ -76,6 +82,42 @@ fn new_commands_have_a_new_number_and_an_unreleased_level() {
         }
     }
     assert_eq!(released, COMMANDS, "a new command fills a gap, or an old one is gone");
+}
+
+#[test]
+fn each_change_of_a_user_is_recorded_each_time() {
+    let mut random = StdRng::seed_from_u64(0);
+    let user = User::new(Name::from_text("ann"), Role::Admin);
+    let caller =
+        Caller { user: Some((Uuid::max(), user.clone()).into()), address: [10, 0, 0, 1].into() };
+    let mut machine = Machine::default();
+    machine.state.raise_level(FeatureLevel::OWN);
+    machine.state.apply(crate::fixtures::init()).0.unwrap();
+    let (mut sent, mut described, mut sequence) = (BTreeSet::new(), BTreeSet::new(), 0);
+    for kind in CommandKind::VARIANTS.iter().copied().cycle().take(20 * CommandKind::VARIANTS.len())
+    {
+        let new = Generator::new(&machine.state, &mut random, kind).command(kind);
+        for mut command in [new.clone(), new] {
+            let is_allowed = may_execute(&machine.state, Uuid::max(), &user, &command);
+            let audit = is_allowed.then(|| admit(&machine.state, &caller, &mut command)).flatten();
+            sent.extend(is_allowed.then_some(kind));
+            described.extend(audit.as_ref().map(|_| kind));
+            sequence += 1;
+            let request = RequestId { client: Uuid::max(), sequence };
+            let response = machine
+                .apply(sequence, Proposal::Command { request, command, audit: audit.clone() });
+            if let Some(entry) = audit {
+                assert_eq!(
+                    machine.state.audit.back() == Some(&entry),
+                    response.is_ok(),
+                    "{entry:?}"
+                );
+            }
+        }
+    }
+    let routine: Vec<_> = (&sent - &described).iter().map(|kind| format!("{kind:?}")).collect();
+    // Only what programs do all the time may be in this list.
+    expect![""].assert_eq(&routine.chunks(6).map(|line| line.join(" ") + "\n").collect::<String>());
 }
 
 /// Returns the kinds of the commands that have succeeded.
