@@ -159,10 +159,10 @@ async fn wait_for_renewals(
     stop.run_until_cancelled(waiting).await.ok_or_else(interrupted)?
 }
 
-/// Says whose credentials `authority` has never signed. `None`: it has signed all.
+/// Says who has a certificate, but none of `authority`.
 async fn unrenewed(cluster: &Cluster, authority: AuthorityId) -> Result<Option<String>, Failure> {
     let credentials = users::valid(cluster).await?;
-    let old = credentials.iter().filter(|it| it.authority != Some(authority));
+    let old = credentials.iter().filter(|it| it.authority.is_some_and(|it| it != authority));
     let old: Vec<_> = old.map(|it| format!("{} ({})", it.user, it.id)).collect();
     Ok((!old.is_empty()).then(|| format!("these have no new credentials yet: {}", old.join(", "))))
 }

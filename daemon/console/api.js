@@ -1,4 +1,4 @@
-// Requests to the daemon. The login stays in this tab, and is never a cookie.
+// Requests to the daemon. The login holds in all tabs, and is never a cookie.
 
 import { redraw } from './dom.js';
 
@@ -25,15 +25,17 @@ const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
 /** @param {Row} failure */
 export const failureText = ({ error, hint }) => (hint && !error.includes(hint) ? `${error}: ${hint}` : error);
 
-export const forgetLogin = () => ['password', 'user'].forEach(key => localStorage.removeItem(key));
+/** The keys in `localStorage`. A proxy may serve several clusters under one name. */
+export const [SECRET, USER] = ['secret', 'user'].map(key => `${location.pathname} ${key}`);
+export const forgetLogin = () => [SECRET, USER].forEach(key => localStorage.removeItem(key));
 
 /** @type {(path: string, options?: RequestInit, timeoutMs?: number) => Promise<any>} */
 export async function request(path, options = {}, timeoutMs = SLOW_TIMEOUT_MS) {
-  const { password } = localStorage;
+  const password = localStorage[SECRET];
   const headers = { ...options.headers, ...(password && { Authorization: `Bearer ${encodeURIComponent(password)}` }) };
   const answer = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(timeoutMs) });
   const body = await (answer.headers.get('Content-Type')?.includes('json') ? answer.json() : answer.text());
-  if (answer.status === 401 && password === localStorage.password) forgetLogin();
+  if (answer.status === 401 && password === localStorage[SECRET]) forgetLogin();
   // Without JSON, it may be a proxy that has given up waiting.
   if (answer.status >= 500 && !body.error) throw new Error(body.trim());
   if (!answer.ok) throw new Refusal(body.error ? failureText(body) : body.trim(), answer.status);

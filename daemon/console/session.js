@@ -1,13 +1,13 @@
 // Who is logged in, and what that user can do now.
 
-import { Refusal, forget, forgetLogin, read, request } from './api.js';
+import { Refusal, SECRET, USER, forget, forgetLogin, read, request } from './api.js';
 import { byId, fill, redraw } from './dom.js';
 
 export const CLUSTER = 'page.json';
 export const REFRESH_MS = 2000;
 
 /** @returns {{user: string, operations: string[]} | null} */
-export const user = () => JSON.parse(localStorage.user ?? 'null');
+export const user = () => JSON.parse(localStorage[USER] ?? 'null');
 
 /**
  * Why the user cannot call this operation of the API now, if there is a reason.
@@ -32,8 +32,8 @@ export function askForLogin() {
 /** @param {Promise<string> | string} password */
 async function logIn(password) {
   try {
-    localStorage.password = await password;
-    localStorage.user = JSON.stringify(await request('api/v1/user'));
+    localStorage[SECRET] = await password;
+    localStorage[USER] = JSON.stringify(await request('api/v1/user'));
     byId('login').hidden = true;
     fill('login-error');
   } catch (error) {
@@ -78,4 +78,4 @@ request('sso').then(
 );
 
 // Another tab has logged in or out.
-addEventListener('storage', ({ key }) => key === 'user' && onChange());
+addEventListener('storage', ({ key }) => key === USER && onChange());

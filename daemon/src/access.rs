@@ -194,7 +194,15 @@ impl Access {
         let answer = match (request, caller) {
             (Request::Join { secret }, _) => self.admit_peer(secret).await,
             (Request::Administer { name }, _) => self.admit_admin(&name, is_local),
-            (Request::Issue { id }, _) if is_admin => self.issue(id).await,
+            (Request::Issue { id }, _) if is_admin => {
+                // The admin could use it, so the trail must show who has got it.
+                self.users.outbox().add(AuditEntry::by(
+                    &who,
+                    now_ms(),
+                    format!("get a certificate for {id}"),
+                ));
+                self.issue(id).await
+            }
             (Request::Issue { .. }, _) => {
                 Answer::Refused("only an admin can create credentials".to_owned())
             }

@@ -1,13 +1,12 @@
 //! The workers of the audit trail: one adds what waits in the outbox, and one sends a copy to syslog.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::UnixDatagram;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use torus_base::{Run, Worker, WorkerError, chain, poll_while};
 use torus_client::rate::Rate;
@@ -15,6 +14,7 @@ use torus_client::records::to_json;
 use torus_client::records::users::change;
 use torus_metadata::{AuditEntry, Command, Member, MetadataService, Queries, Users};
 
+use crate::limiter::Limiter;
 use crate::metadata_disk::METADATA_DIR;
 use crate::options::Options;
 
@@ -28,8 +28,11 @@ const SYSLOG_PACE: Duration = Duration::from_millis(5);
 const SYSLOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn start(member: &Member, options: &Options, stop: &CancellationToken) {
-    let (users, metadata, rested_ms) = (member.users(), member.service(), BTreeMap::new());
-    let recorder = Recorder { users, metadata, started: Instant::now(), rested_ms };
+    let recorder = Recorder {
+        users: member.users(),
+        metadata: member.service(),
+        refusals: Limiter::new(REFUSALS),
+    };
     tokio::spawn(stop.clone().run_until_cancelled_owned(member.workers().drive(recorder)));
     if let Some(socket) = &options.audit_syslog {
         let forwarder = Forwarder {
@@ -45,9 +48,7 @@ pub(crate) fn start(member: &Member, options: &Options, stop: &CancellationToken
 struct Recorder {
     users: Users,
     metadata: Arc<dyn MetadataService>,
-    started: Instant,
-    /// For [`REFUSALS`], by user.
-    rested_ms: BTreeMap<String, u64>,
+    refusals: Limiter<String>,
 }
 
 impl Worker for Recorder {
@@ -57,12 +58,7 @@ impl Worker for Recorder {
 
     async fn wait(&mut self) {
         poll_while(INTERVAL, || {
-            let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-            self.rested_ms.retain(|_, rested_ms| *rested_ms > now_ms);
-            let is_due = |user: &str| {
-                REFUSALS.admit(self.rested_ms.entry(user.to_owned()).or_default(), now_ms)
-            };
-            self.users.outbox().release_refusals(is_due);
+            self.users.outbox().release_refusals(|key| self.refusals.admit(key.to_owned()));
             self.users.outbox().oldest().is_none()
         })
         .await;
@@ -103,6 +99,10 @@ impl Worker for Forwarder {
         };
         let page = self.local.audit(Some(sent)).await;
         let (before, entries) = page.map_err(|error| WorkerError::Postponed(chain(&error)))?;
+        // A recovery has taken the numbers back. A member that repeats its log sends some entries twice.
+        if entries.is_empty() && before < sent && before > 0 {
+            self.sent = Some(before);
+        }
         let failed = |error| {
             let socket = self.socket.display();
             WorkerError::Failed(format!(

@@ -11,6 +11,7 @@ mod clocks;
 mod dev;
 mod files;
 mod http;
+mod limiter;
 mod links;
 mod listen;
 mod login;

@@ -19,6 +19,7 @@ use reqwest::Url;
 use reqwest::redirect::Policy;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use torus_base::Foreign;
 use torus_client::Failure;
 use torus_client::credentials::secret_file;
 use torus_dial::{Name, Role, User, fingerprint_of};
@@ -41,6 +42,7 @@ pub(crate) struct Provider {
     /// With a slash at its end.
     pub(crate) console: Url,
     groups_claim: String,
+    scopes: Vec<Scope>,
     /// The strongest role first.
     roles: [(Role, Vec<String>); 3],
     http: Http,
@@ -74,12 +76,14 @@ impl Attempt {
     }
 }
 
-/// Anybody on the way could vouch for users, or read their codes.
+/// Otherwise anybody on the way could vouch for users, or read their codes.
+fn is_private(url: &Url) -> bool {
+    let is_local = matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
+    url.scheme() == "https" || (url.scheme() == "http" && is_local)
+}
+
 fn private_url(option: &str, text: &str) -> Result<Url, Failure> {
-    let is_local = |url: &Url| matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
-    let url = Url::parse(text)
-        .ok()
-        .filter(|it| it.scheme() == "https" || (it.scheme() == "http" && is_local(it)));
+    let url = Url::parse(text).ok().filter(is_private);
     url.ok_or_else(|| Failure::usage(format!("{option} must be an address like https://HOST/")))
 }
 
@@ -89,7 +93,13 @@ impl<'c> AsyncHttpClient<'c> for Http {
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         Box::pin(async move {
-            let request = request.try_into().map_err(io::Error::other)?;
+            let request = reqwest::Request::try_from(request).map_err(io::Error::other)?;
+            if !is_private(request.url()) {
+                return Err(io::Error::other(format!(
+                    "the provider names {}, which lacks TLS",
+                    request.url()
+                )));
+            }
             let mut answer = self.0.execute(request).await.map_err(io::Error::other)?;
             let mut response = HttpResponse::new(Vec::new());
             (*response.status_mut(), *response.headers_mut()) =
@@ -140,6 +150,7 @@ impl Provider {
                 "--oidc-console-url",
                 &format!("{}/", console.trim_end_matches('/')),
             )?,
+            scopes: options.oidc_scopes.iter().cloned().map(Scope::new).collect(),
             groups_claim: options.oidc_groups_claim.clone(),
             roles: roles.map(|(role, groups)| (role, groups.clone())),
             http: Http(
@@ -164,6 +175,12 @@ impl Provider {
         // Some providers refuse a scope that they do not know.
         let mut scopes = metadata.scopes_supported().cloned().unwrap_or_default();
         scopes.retain(|it: &Scope| ["profile", "email", &self.groups_claim].contains(&it.as_str()));
+        if !self.scopes.is_empty() {
+            scopes.clone_from(&self.scopes);
+        }
+        if !is_private(metadata.authorization_endpoint().url()) {
+            return Err("the provider's page for logins lacks TLS".into());
+        }
         let client = CoreClient::from_provider_metadata(metadata, self.client_id.clone(), None)
             .set_redirect_uri(callback);
         let (state, nonce) =
@@ -195,10 +212,16 @@ impl Provider {
             .set_pkce_verifier(attempt.verifier());
         let tokens = exchange.request_async(&self.http).await?;
         let token = tokens.id_token().ok_or("the provider has sent no ID token")?;
-        let subject = token
-            .claims(&client.id_token_verifier(), &Nonce::new(attempt.derive("nonce")))?
-            .subject()
-            .clone();
+        // Zitadel names further audiences. The token must then have been issued to this client (section 3.1.3.7).
+        let verifier = client.id_token_verifier().set_other_audience_verifier_fn(|_| true);
+        let verified = token.claims(&verifier, &Nonce::new(attempt.derive("nonce")))?;
+        if !verified
+            .authorized_party()
+            .map_or(verified.audiences().len() == 1, |it| *it == self.client_id)
+        {
+            return Err("the ID token was issued to another client".into());
+        }
+        let subject = verified.subject().clone();
         // It is verified now. The crate shows only the standard claims of it.
         let payload = BASE64_URL_SAFE_NO_PAD
             .decode(token.to_string().split('.').nth(1).unwrap_or_default())?;
@@ -212,12 +235,23 @@ impl Provider {
                 request.request_async(&self.http).await?;
             claims.extend(serde_json::from_value::<Map<_, _>>(serde_json::to_value(more)?)?);
         }
-        Ok(self.user(subject.as_str(), &claims))
+        let user = self.user(subject.as_str(), &claims);
+        if user.is_none() {
+            let groups = Foreign::new(
+                claims.get(&self.groups_claim).map_or("missing".to_owned(), Value::to_string),
+            );
+            let names = Foreign::new(Vec::from_iter(claims.keys().map(String::as_str)).join(" "));
+            tracing::info!(%groups, claims = %names, "single sign-on has refused somebody without a role");
+        }
+        Ok(user)
     }
 
-    /// People may be able to choose their names at the provider, so the name also has a part of the subject's hash.
+    /// People may be able to choose their names at the provider, so the name ends with a hash of the subject, which identifies them.
     fn user(&self, subject: &str, claims: &Map<String, Value>) -> Option<User> {
-        let groups = claims.get(&self.groups_claim)?;
+        // With Google, which has no groups, admins list addresses.
+        let is_verified = self.groups_claim != "email"
+            || claims.get("email_verified") == Some(&Value::Bool(true));
+        let groups = claims.get(&self.groups_claim).filter(|_| is_verified)?;
         let groups = groups.as_array().map_or(std::slice::from_ref(groups), Vec::as_slice);
         let (role, _) = self
             .roles
@@ -230,6 +264,6 @@ impl Provider {
         let hash = fingerprint_of(format!("{} {subject}", self.issuer.as_str()).as_bytes())
             .simple()
             .to_string();
-        Some(User::new(Name::from_text(&format!("sso-{name:.40}-{hash:.12}")), role.clone()))
+        Some(User::new(Name::from_text(&format!("sso-{name:.40}-{hash:.16}")), role.clone()))
     }
 }

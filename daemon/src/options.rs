@@ -136,14 +136,17 @@ pub struct OidcOptions {
     /// The claim that has the groups of a person.
     #[arg(long, value_name = "NAME", env = "TORUS_OIDC_GROUPS_CLAIM", default_value = "groups")]
     pub oidc_groups_claim: String,
-    /// The groups whose members are admins.
-    #[arg(long, value_name = "GROUP", env = "TORUS_OIDC_ADMINS", value_delimiter = ',')]
+    /// The scopes to ask for, besides openid [default: those of profile, email and the groups claim that the provider offers]
+    #[arg(long, value_name = "SCOPE", env = "TORUS_OIDC_SCOPES", value_delimiter = ',')]
+    pub oidc_scopes: Vec<String>,
+    /// A group whose members are admins.
+    #[arg(long, value_name = "GROUP", env = "TORUS_OIDC_ADMINS")]
     pub oidc_admins: Vec<String>,
-    /// The groups whose members are operators.
-    #[arg(long, value_name = "GROUP", env = "TORUS_OIDC_OPERATORS", value_delimiter = ',')]
+    /// A group whose members are operators.
+    #[arg(long, value_name = "GROUP", env = "TORUS_OIDC_OPERATORS")]
     pub oidc_operators: Vec<String>,
-    /// The groups whose members are viewers.
-    #[arg(long, value_name = "GROUP", env = "TORUS_OIDC_VIEWERS", value_delimiter = ',')]
+    /// A group whose members are viewers.
+    #[arg(long, value_name = "GROUP", env = "TORUS_OIDC_VIEWERS")]
     pub oidc_viewers: Vec<String>,
 }
 

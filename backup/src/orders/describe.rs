@@ -1,11 +1,13 @@
 //! What an order would change: the audit trail says that before the work begins, and it decides who may give the order.
 
+use std::time::Duration;
+
 use futures::future::LocalBoxFuture;
 use torus_metadata_core::Privilege;
 
 use super::{Answer, BackupRequest};
 use crate::error::Result;
-use crate::{Agent, DayStart, Manifest, Schedule};
+use crate::{Agent, DayStart, Manifest, Schedule, Secret};
 
 /// What an order would do.
 pub struct Intent {
@@ -60,6 +62,8 @@ impl Agent {
                 format!("{} backups ({})", many.len(), names.join(", "))
             }
         };
+        let new_keys =
+            |it: &Secret| if it.s3.is_some() || it.ssh.is_some() { " with new keys" } else { "" };
         let by_force = |force: &bool| if *force { " by force" } else { "" };
         let copies = |store: &Option<String>| {
             store.as_ref().map_or("snapshots".to_owned(), |it| format!("backups to {it}"))
@@ -74,9 +78,19 @@ impl Agent {
             BackupRequest::Repair { volume, .. } => {
                 format!("repair volume {}", self.names(&[*volume]).await)
             }
-            BackupRequest::ChangeStore { name, .. } => format!("change backup store {name}"),
-            BackupRequest::SetStore { name, settings, .. } => {
-                format!("change backup store {name} at {}", settings.url)
+            BackupRequest::ChangeStore { name, secret, .. } => {
+                format!("change backup store {name}{}", new_keys(secret))
+            }
+            BackupRequest::SetStore { name, settings, secret } => {
+                let lock = settings
+                    .lock_for_ms
+                    .map_or("off".to_owned(), |ms| format!("{:?}", Duration::from_millis(ms)));
+                let append_only = if settings.is_append_only { "on" } else { "off" };
+                format!(
+                    "change backup store {name} at {}{}: lock-for {lock}, append-only {append_only}",
+                    settings.url,
+                    new_keys(secret)
+                )
             }
             BackupRequest::RemoveStore(name) => format!("remove backup store {name}"),
             BackupRequest::SetPassphrase { store, .. } => {

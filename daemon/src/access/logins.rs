@@ -128,23 +128,31 @@ impl Access {
     }
 
     /// Returns the code of a link for a user whom a provider of single sign-on has vouched for. The user gets credentials
-    /// without a certificate, and loses any with another role.
-    pub(crate) async fn admit_vouched(&self, user: User, address: IpAddr) -> Result<String, Error> {
+    /// without a certificate, keeps the first name, and loses any credentials with another role.
+    pub(crate) async fn admit_vouched(
+        &self,
+        mut user: User,
+        address: IpAddr,
+    ) -> Result<String, Error> {
+        let subject = |user: &User| {
+            Some(user.name.to_string().strip_prefix("sso-")?.rsplit_once('-')?.1.to_owned())
+        };
         let mut id = None;
         for known in self.metadata.credentials().await? {
-            if known.user.name != user.name || known.is_revoked {
+            if subject(&known.user) != subject(&user) {
                 continue;
             }
+            user.name = known.user.name.clone();
             if known.user == user && self.users.are_valid(known.id) {
                 id = Some(known.id);
-            } else {
+            } else if !known.is_revoked {
                 self.metadata.execute(Command::RevokeCredentials(known.id)).await?;
             }
         }
         let (is_new, id) = (id.is_none(), id.unwrap_or_else(Uuid::new_v4));
         let caller = Caller { user: Some(Arc::new((id, user.clone()))), address };
         if is_new {
-            let (created_ms, authority) = (now_ms(), Some(self.authorities.signer()));
+            let (created_ms, authority) = (now_ms(), None);
             let expires_ms = created_ms + VALID.as_secs() * 1000;
             let change = format!("create credentials {id} of {user} by single sign-on");
             let new = IssuedCredentials {
@@ -162,7 +170,7 @@ impl Access {
         Ok(self.links.add(id, secret, now_ms()))
     }
 
-    /// Exchanges the code of a link for the password of a session.
+    /// Exchanges the code of a link for the secret of a session.
     pub(crate) async fn redeem_link(
         self: &Arc<Self>,
         code: &str,

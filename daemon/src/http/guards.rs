@@ -40,7 +40,7 @@ pub(super) async fn of_page(
         Some(access) if request.uri().path().ends_with(".json") => {
             let login = logged_in(&access, visitor, request.headers()).await;
             if !login.is_some_and(|it| Privilege::Viewer.is_held_by(&it.user.1)) {
-                let text = "Log in with the password that 'torusctl login' prints.\n";
+                let text = "Log in with a password, or with what 'torusctl login' prints.\n";
                 return (StatusCode::UNAUTHORIZED, BEARER, text).into_response();
             }
         }

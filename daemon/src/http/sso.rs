@@ -1,5 +1,6 @@
 //! The routes of single sign-on. They end with a link that logs in, like those of `torusctl console`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,28 +10,28 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use parking_lot::Mutex;
 use serde::Deserialize;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use torus_base::{Foreign, chain};
 use torus_client::rate::Rate;
 use torus_dial::Caller;
 use uuid::Uuid;
 
+use super::connections::source_of;
 use super::visitor::Visitor;
 use crate::access::Access;
+use crate::limiter::Limiter;
 use crate::oidc::{Attempt, CALLBACK, Cause, Provider};
 
 const COOKIE_NAME: &str = "torus_sso=";
-/// Of both steps together, as anybody can make the daemon call the provider.
-const RATE: Rate = Rate { interval_ms: 100, burst: 100 };
+/// Of each address, as anybody can make the daemon call the provider.
+const RATE: Rate = Rate { interval_ms: 1000, burst: 60 };
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct SignOn {
     provider: Provider,
     access: Arc<Access>,
-    started: Instant,
-    rested_ms: Mutex<u64>,
+    steps: Limiter<IpAddr>,
 }
 
 #[derive(Default, Deserialize)]
@@ -50,8 +51,7 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>(
     };
     // The cookie must belong to the address to which the provider returns.
     let start = format!("{}sso/start", provider.console);
-    let sign_on =
-        Arc::new(SignOn { provider, access, started: Instant::now(), rested_ms: Mutex::default() });
+    let sign_on = Arc::new(SignOn { provider, access, steps: Limiter::new(RATE) });
     Router::new()
         .route("/sso", get(start))
         .route("/sso/start", get(begin))
@@ -61,9 +61,12 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>(
 
 impl SignOn {
     /// The visitor learns only that it has failed: the error may quote the provider.
-    async fn step(&self, step: impl Future<Output = Result<Response, Cause>>) -> Response {
-        let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        if !RATE.admit(&mut self.rested_ms.lock(), now_ms) {
+    async fn step(
+        &self,
+        address: IpAddr,
+        step: impl Future<Output = Result<Response, Cause>>,
+    ) -> Response {
+        if !self.steps.admit(source_of(address)) {
             return (StatusCode::TOO_MANY_REQUESTS, "Too many logins at once. Try again.\n")
                 .into_response();
         }
@@ -80,9 +83,12 @@ impl SignOn {
     }
 }
 
-async fn begin(State(this): State<Arc<SignOn>>) -> Response {
+async fn begin(
+    State(this): State<Arc<SignOn>>,
+    Extension(Visitor { address, .. }): Extension<Visitor>,
+) -> Response {
     let attempt = Attempt(Uuid::new_v4());
-    this.step(async {
+    this.step(address, async {
         let url = this.provider.begin(attempt).await?;
         Ok(([(SET_COOKIE, this.cookie(&attempt.0.to_string(), 600))], Redirect::to(url.as_str()))
             .into_response())
@@ -121,7 +127,7 @@ async fn finish(
     let Some(code) = code else {
         return refuse(format!("The provider has refused the login: {}\n", Foreign::new(error)));
     };
-    this.step(async {
+    this.step(address, async {
         let Some(user) = this.provider.finish(attempt, code).await? else {
             return Ok(refuse(
                 "None of your groups has a role in this cluster. Ask an admin.\n".to_owned(),

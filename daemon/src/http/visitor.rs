@@ -1,6 +1,6 @@
 //! Who has sent a request, and how. Pure.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use axum::http::HeaderMap;
 use torus_client::address::Address;
@@ -39,11 +39,13 @@ impl Visitor {
         };
         let is_forwarded = FORWARDED.iter().any(|name| headers.contains_key(*name));
         if is_forwarded && proxies.contains(&peer) {
-            let address = last(FORWARDED[0]).and_then(|it| it.parse::<IpAddr>().ok());
+            let address = last(FORWARDED[0]).and_then(|it| {
+                it.parse().or_else(|_| it.parse().map(|it: SocketAddr| it.ip())).ok()
+            });
             let is_encrypted = last("x-forwarded-proto").map_or(has_tls, |it| it == "https");
             let is_private = is_encrypted && (has_tls || peer.is_loopback());
             let path = if is_private { Path::Private } else { Path::Exposed };
-            return Self { address: address.map_or(peer, |it| it.to_canonical()), path };
+            return Self { address: address.map_or(peer, |it: IpAddr| it.to_canonical()), path };
         }
         // Another site can point its own name at 127.0.0.1, but a browser then sends that name (DNS rebinding).
         let host = last("host").and_then(|host| host.parse::<Address>().ok());

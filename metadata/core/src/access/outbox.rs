@@ -19,7 +19,7 @@ pub struct AuditOutbox(Mutex<Content>);
 struct Content {
     /// By user.
     entries: BTreeMap<String, VecDeque<Repeated>>,
-    /// The first refusal of each user that was not released yet.
+    /// The first refusal that was not released yet: of each user, and for strangers of each attempt.
     refusals: BTreeMap<String, Repeated>,
     refused: u64,
 }
@@ -56,11 +56,9 @@ impl AuditOutbox {
             entry: AuditEntry::by(caller, now_ms(), format!("refused: {attempt}")),
             more: 0,
         };
-        content
-            .refusals
-            .entry(caller.to_string())
-            .and_modify(|it| it.more += 1)
-            .or_insert_with(first);
+        // Otherwise a script with an old token would hide the guessing of a password. Strangers choose none of these texts.
+        let key = caller.user.as_ref().map_or_else(|| attempt.to_owned(), |_| caller.to_string());
+        content.refusals.entry(key).and_modify(|it| it.more += 1).or_insert_with(first);
     }
 
     /// How many requests this daemon has refused.
@@ -68,7 +66,7 @@ impl AuditOutbox {
         self.0.lock().refused
     }
 
-    /// Makes entries of the refusals of the users for whom that `is_due`.
+    /// Makes entries of the refusals for whose key that `is_due`.
     pub fn release_refusals(&self, mut is_due: impl FnMut(&str) -> bool) {
         let mut content = self.0.lock();
         let due: Vec<_> = content.refusals.extract_if(.., |user, _| is_due(user)).collect();

@@ -63,7 +63,7 @@ impl State {
             self.password_of(&known.ok_or(Refusal::NoSuchCredentials)?.user.name).map(|(id, _)| id);
         let is_session =
             |id: &LoginId| self.find_login(*id).is_some_and(|it| it.kind == LoginKind::Session);
-        let logins = former.into_iter().flat_map(|former| self.logins_of(former));
+        let logins = former.into_iter().chain([id]).flat_map(|id| self.logins_of(id));
         let sessions: Vec<_> = logins.filter(is_session).map(AccessId::Login).collect();
         self.end_terms(&sessions, End::Revoked);
         if let Some(ledger) = self.ledger_mut() {
