@@ -12,8 +12,10 @@ use uuid::Uuid;
 
 const HEAD: &str = "# Roles
 
-What each [role](../security.md#add-a-user-or-a-client) may do. The four kinds of clients may do it only with their own volumes:
-*reader* and *writer* have `--volume V:ro` and `V:rw`, *backup* has `--role backup`, and *creator* has made the volume under its `--max-size`.
+What each [role](../security.md#add-a-user-or-a-client) may do. The four kinds of clients \
+may do it only with their own volumes:
+*reader* and *writer* have `--volume V:ro` and `V:rw`, *backup* has `--role backup`, \
+and *creator* has made the volume under its `--max-size`.
 Only admins may delete the backups of another cluster.
 
 This table comes from the code: `UPDATE_EXPECT=1 make unit CRATE=client TESTS=roles` writes it.

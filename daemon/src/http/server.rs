@@ -67,7 +67,10 @@ impl Server {
                 close.cancel();
                 if warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
                     warned = Some(Instant::now());
-                    tracing::warn!(%address, "the HTTP port has {CONNECTIONS_MAX} connections; closing some of the address with most");
+                    tracing::warn!(
+                        %address,
+                        "the HTTP port has {CONNECTIONS_MAX} connections; closing some of the address with most"
+                    );
                 }
                 // The connection must get the chance to end before the next one comes.
                 tokio::task::yield_now().await;

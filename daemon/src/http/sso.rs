@@ -70,11 +70,14 @@ impl SignOn {
             return (StatusCode::TOO_MANY_REQUESTS, "Too many logins at once. Try again.\n")
                 .into_response();
         }
-        timeout(TIMEOUT, step).await.unwrap_or_else(|late| Err(late.into())).unwrap_or_else(|error| {
-            tracing::warn!(error = %Foreign::new(chain(&*error)), "single sign-on has failed");
-            let text = "Single sign-on has failed; the log of the daemon says why. 'torusctl console' prints a link that works without it.\n";
-            (StatusCode::BAD_GATEWAY, text).into_response()
-        })
+        timeout(TIMEOUT, step).await.unwrap_or_else(|late| Err(late.into())).unwrap_or_else(
+            |error| {
+                tracing::warn!(error = %Foreign::new(chain(&*error)), "single sign-on has failed");
+                let text = "Single sign-on has failed; the log of the daemon says why. \
+                        'torusctl console' prints a link that works without it.\n";
+                (StatusCode::BAD_GATEWAY, text).into_response()
+            },
+        )
     }
 
     fn cookie(&self, value: &str, seconds: u32) -> String {

@@ -1,7 +1,6 @@
 //! The rights of users, as the metadata knows them. The data protocol asks [`ConnectedUser`].
 
 mod commands;
-mod outbox;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,9 +11,9 @@ use torus_dial::{Access, Caller, Duty, Name, Quota, User};
 use uuid::Uuid;
 
 pub use self::commands::{admit, describe, may_execute};
-pub use self::outbox::AuditOutbox;
 use crate::clock::now_ms;
 use crate::model::{AccessId, CredentialsId, End, Privilege, ProtectedKey, Tenancy, Term, Volume};
+pub use crate::outbox::AuditOutbox;
 use crate::replica::Replica;
 use crate::state::State;
 
@@ -152,11 +151,13 @@ pub enum Forbidden {
     )]
     Expired { user: String },
     #[error(
-        "the credentials of {user} ended with their authority; an admin creates new ones with 'torusctl client create NAME'"
+        "the credentials of {user} ended with their authority; an admin creates new ones with \
+         'torusctl client create NAME'"
     )]
     Superseded { user: String },
     #[error(
-        "the cluster has no record of the credentials of {user}; an admin creates new ones with 'torusctl client create NAME'"
+        "the cluster has no record of the credentials of {user}; an admin creates new ones with \
+         'torusctl client create NAME'"
     )]
     Unknown { user: String },
     #[error("{user} may not do this; ask an admin of the cluster")]

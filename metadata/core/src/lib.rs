@@ -28,6 +28,7 @@ pub mod machine;
 #[doc(hidden)]
 pub mod model;
 pub mod name;
+mod outbox;
 #[doc(hidden)]
 pub mod planted;
 #[doc(hidden)]

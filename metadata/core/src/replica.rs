@@ -7,9 +7,9 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use uuid::Uuid;
 
-use crate::access::AuditOutbox;
 use crate::machine::Machine;
 use crate::model::{Answer, Query};
+use crate::outbox::AuditOutbox;
 
 #[derive(Default)]
 pub struct Replica {

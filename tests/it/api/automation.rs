@@ -28,9 +28,11 @@ fn every_route_refuses_the_roles_that_it_does_not_name() {
             for (method, operation) in methods.as_object().unwrap() {
                 let named = operation["x-roles"].as_array().unwrap();
                 let is_read = method == "get";
+                // Everybody may end a login of their own.
+                let is_harmless = is_read || operation["operationId"] == "revoke_login";
                 let may = named.contains(&json!(role))
-                    || (role == "reader" && is_read && named.contains(&json!("client")));
-                assert!(role != "viewer" || may == is_read, "{method} {path}");
+                    || (role == "reader" && is_harmless && named.contains(&json!("client")));
+                assert!(role != "viewer" || may == is_harmless, "{method} {path}");
                 if is_read || !may {
                     let path = path["/api/v1".len()..].replace("{volume}", "db");
                     let path = path.replace("{peer}", "1").replace(['{', '}'], "");

@@ -159,8 +159,9 @@ async fn review(cluster: &Cluster, confirm: bool, revoke: bool) -> Result<Report
     let outcome = match (confirm, revoke) {
         (false, false) if credentials.is_empty() => "",
         (false, false) => {
-            "These may have been revoked since the backup. Revoke any of them with 'torusctl credentials revoke', and then \
-             add --confirm, which also keeps their logins. --revoke ends them all, and cuts off their open volumes.\n"
+            "These may have been revoked since the backup. Revoke any of them with \
+             'torusctl credentials revoke', and then add --confirm, which also keeps their logins. \
+             --revoke ends them all, and cuts off their open volumes.\n"
         }
         (_, false) => {
             "From now on, only the credentials in 'torusctl credentials list' are valid.\n"

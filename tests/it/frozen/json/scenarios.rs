@@ -253,6 +253,18 @@ fn users_and_recovery(answers: &Answers) {
     let mut site = Site::start(answers);
     let heading = "torusctl init --unattended, if the cluster exists";
     site.record_as(heading, "init --replication 1 --unattended");
+    fs::write(site.cluster.folder().join("password"), "a rather long password").unwrap();
+    site.script("client create ann --role viewer --output $DIR/ann.pem");
+    for noun in ["client", "credentials"] {
+        site.script("login --ttl 1h");
+        let logins = site.json(&format!("{noun} logins"));
+        site.script(&format!(
+            "{noun} logins
+             {noun} revoke-login {}
+             {noun} password ann --password-file $DIR/password",
+            logins["logins"][0]["id"].as_str().unwrap()
+        ));
+    }
     site.script(
         "version
          completion bash
@@ -281,7 +293,9 @@ fn users_and_recovery(answers: &Answers) {
     site.record("metadata restore $DIR/metadata");
     site.cluster.wait_for_peers(1);
     site.script(
-        "authority replace
+        "client review
+         credentials review
+         authority replace
          authority finish --force --timeout 1s",
     );
 }

@@ -55,10 +55,10 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "latency_micros", "last_ms", "copy_ms", "backup_ms", "verified_ms", "verify_every_ms",
         "lock_for_ms", "as_of_ms", "locked_until_ms", "delivered_ms", "last_error_age_ms", "last_success_age_ms",
         "state_since_ms", "reserve_lent_until_ms", "hosts_may_fail", "history_ms",
-        "Web page:volumes[].iops", "throughput", "latency",
+        "Web page:volumes[].iops", "throughput", "latency", "used_ms",
     ]),
     ("string", &[
-        "members[].version", "peers[].version", "peers[].uuid", "peers[].host", "data_dir",
+        "changes[].id", "members[].version", "peers[].version", "peers[].uuid", "peers[].host", "data_dir",
         "class", "cold_class", "cold_code", "home_host", "torusctl ring explain:code", "device",
         "machine", "vote", "in_use_by", "client", "parent", "feed", "last", "schedule",
         "Job:error", "Job:store", "evicted", "endpoint", "region", "current_volume",

@@ -44,8 +44,8 @@ pub(super) async fn run(cluster: &Cluster, data_dir: &Path) -> Result<Report, Fa
     let new = IssuedCredentials { id, user, created_ms, expires_ms, is_revoked, authority };
     users::add(cluster, new).await.map_err(|failure| {
         Failure::failed(format!(
-            "new credentials are in {}, but they end in a week, and the cluster does not list or renew them yet: {}; run the command again \
-             when 'torusctl status' shows a leader",
+            "new credentials are in {}, but they end in a week, and the cluster does not list or renew them \
+             yet: {}; run the command again when 'torusctl status' shows a leader",
             file.display(),
             failure.line()
         ))

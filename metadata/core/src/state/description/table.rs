@@ -85,11 +85,13 @@ impl Command {
             Self::RenewCredentials { .. } => cluster(4, DAEMON).unaudited(),
             Self::RevokeCredentials(id) => cluster(3, Holder(*id))
                 .audit(|c| format!("revoke credentials {}", c.credentials(*id))),
-            Self::FixEnd(id) => cluster(11, ADMIN).audit(|c| format!("fix the end of credentials {}", c.credentials(id.0))),
+            Self::FixEnd(id) => cluster(11, ADMIN)
+                .audit(|c| format!("fix the end of credentials {}", c.credentials(id.0))),
             Self::ReviewAccess { revoke, .. } => cluster(11, ADMIN)
                 .audit(move |_| format!("{} all unconfirmed access", if *revoke { "revoke" } else { "confirm" })),
             Self::SetPassword(id, password) => cluster(11, ADMIN).audit(|c| {
-                format!("{} the password of credentials {}", if password.is_some() { "set" } else { "remove" }, c.credentials(id.0))
+                let verb = if password.is_some() { "set" } else { "remove" };
+                format!("{verb} the password of credentials {}", c.credentials(id.0))
             }),
             Self::RevokeLogin(id) => cluster(11, LoginOwner(*id)).audit(|c| format!("revoke {}", c.login(*id))),
             // The daemon names the user in the audit trail.

@@ -92,7 +92,10 @@ fn each_change_of_a_user_is_recorded_each_time() {
         Caller { user: Some((Uuid::max(), user.clone()).into()), address: [10, 0, 0, 1].into() };
     let mut machine = Machine::default();
     machine.state.raise_level(FeatureLevel::OWN);
-    machine.state.apply(crate::fixtures::init()).0.unwrap();
+    let request = |sequence| RequestId { client: Uuid::max(), sequence };
+    let init =
+        Proposal::Command { request: request(0), command: crate::fixtures::init(), audit: None };
+    machine.apply(0, init).unwrap();
     let (mut sent, mut described, mut sequence) = (BTreeSet::new(), BTreeSet::new(), 0);
     for kind in CommandKind::VARIANTS.iter().copied().cycle().take(20 * CommandKind::VARIANTS.len())
     {
@@ -103,7 +106,7 @@ fn each_change_of_a_user_is_recorded_each_time() {
             sent.extend(is_allowed.then_some(kind));
             described.extend(audit.as_ref().map(|_| kind));
             sequence += 1;
-            let request = RequestId { client: Uuid::max(), sequence };
+            let request = request(sequence);
             let response = machine
                 .apply(sequence, Proposal::Command { request, command, audit: audit.clone() });
             if let Some(entry) = audit {

@@ -126,9 +126,12 @@ impl<'a> Generator<'a> {
             K::AdoptCredentials => C::AdoptCredentials(self.credentials(id, now_ms)),
             K::FixEnd => C::FixEnd(CredentialsId(id)),
             K::ReviewAccess => C::ReviewAccess { revoke: force, kept: self.maybe(CredentialsId(id)) },
-            K::SetAuthorities => C::SetAuthorities { accepted: vec![AuthorityId(id)], kept: self.maybe(CredentialsId(id)) },
+            K::SetAuthorities => {
+                C::SetAuthorities { accepted: vec![AuthorityId(id)], kept: self.maybe(CredentialsId(id)) }
+            }
             K::AddLogin => {
-                let login = Login { credentials: CredentialsId(id), kind: LoginKind::Token, created_ms: 0, expires_ms: elapsed_ms, is_adopted: force };
+                let (credentials, kind) = (CredentialsId(id), LoginKind::Token);
+                let login = Login { credentials, kind, created_ms: 0, expires_ms: elapsed_ms, is_adopted: force };
                 C::AddLogin(LoginId(id), login, AuthorityId(id))
             }
             K::SetPassword => C::SetPassword(CredentialsId(id), key),
