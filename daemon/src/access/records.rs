@@ -51,6 +51,7 @@ impl Access {
         if !users.has_record(id)
             && (users.takes_unknown() || users.is_provisional(id) || !self.catch_up().await)
         {
+            let is_new = !users.is_provisional(id);
             users.set_provisional(id, true);
             let (user, authority, created_ms) =
                 (user.clone(), authority.map(AuthorityId), now_ms());
@@ -64,6 +65,10 @@ impl Access {
                 authority,
             };
             self.adopt(record, Command::AdoptCredentials(found));
+            // An admin who reviews the list just after this user has got in must see it there.
+            if is_new && users.takes_unknown() && self.has_ledger() {
+                drop(timeout(CATCH_UP_TIMEOUT, self.record_all()).await);
+            }
         }
         self.note_use(record);
     }

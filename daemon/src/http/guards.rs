@@ -72,7 +72,7 @@ pub(super) async fn of_api(
             );
         }
         Some(access) => {
-            let why = "the token is missing, wrong or expired: send what 'torusctl login' prints \
+            let why = "the token is missing, revoked, wrong or expired: send what 'torusctl login' prints \
                        as 'Authorization: Bearer TOKEN'";
             let Some(login) = logged_in(&access, visitor, request.headers()).await else {
                 return (BEARER, refusal(StatusCode::UNAUTHORIZED, Code::Forbidden, why))

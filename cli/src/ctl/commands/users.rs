@@ -163,12 +163,10 @@ async fn review(cluster: &Cluster, confirm: bool, revoke: bool) -> Result<Report
              'torusctl credentials revoke', and then add --confirm, which also keeps their logins. \
              --revoke ends them all, and cuts off their open volumes.\n"
         }
-        (_, false) => {
+        _ if confirm || credentials.is_empty() => {
             "From now on, only the credentials in 'torusctl credentials list' are valid.\n"
         }
-        (_, true) => {
-            "Except for your own, the unconfirmed credentials were revoked, with their logins.\n"
-        }
+        _ => "Except for your own, the unconfirmed credentials were revoked, with their logins.\n",
     };
     if confirm || revoke {
         ledger::review(cluster, revoke).await?;
