@@ -120,7 +120,14 @@ fn each_change_of_a_user_is_recorded_each_time() {
     }
     let routine: Vec<_> = (&sent - &described).iter().map(|kind| format!("{kind:?}")).collect();
     // Only what programs do all the time may be in this list.
-    expect![""].assert_eq(&routine.chunks(6).map(|line| line.join(" ") + "\n").collect::<String>());
+    expect![[r#"
+        PinSnapshot WithdrawRequest OpenSession CloseSession LockVolume RelockVolume
+        UnlockVolume ReserveINodes CommitWindow CommitHead RejectRequest WantPage
+        LockFedVolume WantLock TakeStep ShareVolume MarkComplete LockAnyVolume
+        PinAnySnapshot RaiseFormat ReportStall ReportCutLog CoolNow LockPlacedVolume
+        ReportSite
+    "#]]
+    .assert_eq(&routine.chunks(6).map(|line| line.join(" ") + "\n").collect::<String>());
 }
 
 /// Returns the kinds of the commands that have succeeded.
