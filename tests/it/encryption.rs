@@ -1,6 +1,7 @@
 //! Encrypted volumes: daemons see nothing of their content, and everything works as with others.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ const UNALIGNED: u64 = (40 << 20) + 4000;
 fn key_file(cluster: &Cluster, name: &str) -> String {
     let path = cluster.folder().join(name);
     fs::write(&path, format!("secret {name}\n")).unwrap();
+    fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
     path.to_str().expect("a path in UTF-8").to_owned()
 }
 

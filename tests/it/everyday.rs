@@ -1,6 +1,7 @@
 //! The everyday jobs of an administrator: patterns, lists, backups, the audit trail.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
 
@@ -179,6 +180,7 @@ fn a_passphrase_works_however_its_file_was_saved() {
     let file = cluster.folder().join("key");
     let with = |key: &str, line: &str| {
         fs::write(&file, key).unwrap();
+        fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).unwrap();
         cluster.ctl_line(&format!("--key-file {} volume {line}", file.display()))
     };
     with("secret\n", "create unix 4KiB --encrypt").success();

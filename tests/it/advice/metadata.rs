@@ -34,6 +34,11 @@ fn a_third_voter_decides_whose_metadata_is_right() {
     let cluster = &mut start(&[1, 2, 3], 3);
     let (leader, follower, third) = [0, 1, 2].map(|it| (cluster.leader() + it) % 3).into();
     cluster.torusctl("cluster set name the-cluster-name").success();
+    // Only the state may be changed. With other logs, the two would elect no leader, so the entry must not be among the
+    // last ones, which they compare.
+    for minutes in 11..31 {
+        cluster.torusctl(&format!("cluster set heal-after {minutes}m")).success();
+    }
     // Its log is then on disk, and no longer in memory.
     restart_with(cluster, follower, &[]);
     cluster.wait_until_healthy(BOUND);
