@@ -21,8 +21,8 @@ use std::time::Duration;
 use clap::Args;
 use nix::unistd::{AccessFlags, User, eaccess, geteuid, getuid};
 use torus_dial::{
-    Authority, Credentials, CredentialsError, Identity, Security, TlsClient, newest_authority_at,
-    secure_process,
+    Authority, Credentials, CredentialsError, Identity, Role, Security, TlsClient,
+    newest_authority_at, secure_process,
 };
 use torus_metadata::CredentialsId;
 use uuid::Uuid;
@@ -75,6 +75,12 @@ impl SecurityArguments {
                 Err(failure) => Security::NoCredentials(failure.line()),
             },
         });
+    }
+
+    /// Takes only the credentials in a folder from [`save`].
+    #[must_use]
+    pub fn with_saved(&self, folder: &Path) -> Self {
+        Self { credentials: Some(folder.join(FILE)), ..self.clone() }
     }
 
     /// Like [`apply`](Self::apply), for a process that serves a disk. See [`memory`].
@@ -262,6 +268,26 @@ pub fn exist() -> Result<bool, Failure> {
     Ok(!all_files()?.is_empty())
 }
 
+/// The file of this user that has the lasting credentials of an admin, signed by `authority`.
+pub fn of_admin(authority: Uuid) -> Result<Option<PathBuf>, Failure> {
+    let is_admin = |identity| match identity {
+        Identity::User(id, user) => {
+            user.role == Role::Admin && !CredentialsId(id).is_of_key_holder()
+        }
+        _ => false,
+    };
+    let fits = |it: Credentials| {
+        it.authority() == authority && it.are_valid() && it.identity().is_some_and(is_admin)
+    };
+    Ok(all_files()?.into_iter().find(|file| read(file).is_ok_and(fits)))
+}
+
+/// The folder of a file that was written by [`save`], and still waits for [`assign`].
+pub fn unassigned_folder(file: &Path) -> Option<&Path> {
+    let authority = read(file).ok()?.authority().to_string();
+    file.parent().filter(|folder| folder.ends_with(authority))
+}
+
 /// Writes credentials for a cluster that does not exist yet. Returns their folder.
 pub fn save(pem: &str) -> Result<PathBuf, Failure> {
     let authority = Credentials::from_pem(pem)?.authority();
@@ -304,6 +330,8 @@ fn all_files() -> Result<Vec<PathBuf>, Failure> {
     if let Some(caller) = caller()? {
         files.extend(self::files(&config_dir_of(&caller))?);
     }
+    // A daemon is shown the first that its authority has signed, and a cluster may not know those that wait for one.
+    files.sort_by_cached_key(|file| unassigned_folder(file).is_some());
     Ok(files)
 }
 

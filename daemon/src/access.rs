@@ -288,11 +288,15 @@ impl Access {
         match replaced.transpose().map(Option::flatten) {
             Ok(Some(change)) => {
                 // Each daemon reports it.
-                self.users
-                    .outbox()
-                    .add(AuditEntry { id: None, ..AuditEntry::by(caller, now_ms(), change) });
+                let entry = AuditEntry { id: None, ..AuditEntry::by(caller, now_ms(), change) };
+                self.users.outbox().add(entry.clone());
+                // The admin may restart this daemon next, which loses the outbox.
+                let reporting = async {
+                    self.report_authorities().await?;
+                    self.metadata.execute(Command::RecordChange(entry)).await
+                };
                 // The metadata may have no leader until all peers have the same authorities.
-                drop(timeout(REPORT_TIMEOUT, self.report_authorities()).await);
+                drop(timeout(REPORT_TIMEOUT, reporting).await);
             }
             Ok(None) => {}
             Err(failure) => return Answer::Refused(failure.line()),

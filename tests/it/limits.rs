@@ -65,6 +65,7 @@ fn volumes_and_clones_are_created_with_their_settings() {
     let cluster = single();
     let key = cluster.folder().join("key");
     std::fs::write(&key, "a long passphrase").unwrap();
+    std::fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let encrypted = format!("create sealed 1MiB --encrypt --key-file {}", key.display());
     cluster.create_volume("disk", "1MiB");
     cluster.snapshot(&["disk@a"]);

@@ -89,7 +89,7 @@ fn events_say_what_happened_and_survive_restarts() {
         });
     }
     cluster.ctl_line("member transfer-leader").success();
-    wait_for_event(&cluster, "the leader (log entry");
+    wait_for_event(&cluster, "the leader, by admin");
     cluster.ctl(&["scrub"]).success();
     assert!(cluster.ctl_json(&["scrub", "--status"])["peers"][0]["ended_ms"].is_u64());
 

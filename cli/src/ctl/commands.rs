@@ -74,11 +74,14 @@ async fn execute(arguments: &Arguments) -> Result<Option<Report>, Failure> {
     }
     let credentials = match first_admin::is_needed_for(&arguments.command) {
         true if !arguments.security.insecure => {
-            first_admin::get_credentials(&arguments.cluster).await?
+            first_admin::get_credentials(&arguments.command, &arguments.cluster).await?
         }
         _ => None,
     };
-    arguments.security.apply();
+    match &credentials {
+        Some(folder) => arguments.security.with_saved(folder).apply(),
+        None => arguments.security.apply(),
+    }
     let cluster = Cluster::new(&arguments.cluster);
     let cluster = if arguments.stale { cluster.stale() } else { cluster };
     let result = dispatch(&cluster, arguments).await;

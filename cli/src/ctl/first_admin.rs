@@ -8,6 +8,7 @@ use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::credentials;
 use torus_client::credentials::request::{self, Answer, Request};
+use torus_dial::newest_authority_at;
 
 use super::arguments::{Command, MetadataCommand};
 use crate::report::Report;
@@ -19,10 +20,21 @@ pub(super) fn is_needed_for(command: &Command) -> bool {
 
 /// Gets credentials from a daemon of this host that waits for a cluster. Returns their folder. `None`: it
 /// gives none, but this user may have some already.
-pub(super) async fn get_credentials(addresses: &[Address]) -> Result<Option<PathBuf>, Failure> {
+pub(super) async fn get_credentials(
+    command: &Command,
+    addresses: &[Address],
+) -> Result<Option<PathBuf>, Failure> {
     let request = Request::Administer { name: user_name() };
     let mut refused = None;
     for address in addresses {
+        // A new cluster adopts its first admin. One user cannot have two credentials of one authority, as a daemon is
+        // shown only one. A restored cluster may have revoked them, so there the new ones replace them.
+        if matches!(command, Command::Init(_))
+            && let Ok(Some(authority)) = newest_authority_at(address.as_str()).await
+            && let Some(file) = credentials::of_admin(authority)?
+        {
+            return Ok(credentials::unassigned_folder(&file).map(Path::to_owned));
+        }
         match request::ask_as_stranger(address.as_str(), None, &request).await {
             Ok(Answer::Granted(pem)) => return credentials::save(&pem).map(Some),
             Ok(Answer::Refused(why) | Answer::Later(why)) => {
