@@ -385,9 +385,10 @@ impl Client {
         }
         let mut member = metadata_stub(self.contacts(|contacts| contacts.channel(address))?);
         let request = CallRequest { call: call.clone(), relay };
+        let sent = Instant::now();
         let answer = tokio::time::timeout(timeout, member.call(request)).await;
         self.contacts(|contacts| {
-            let CallReply { result, members } = match answer {
+            let CallReply { result, members, time_micros } = match answer {
                 Ok(Ok(answer)) => answer.into_inner(),
                 Ok(Err(status)) => {
                     contacts.unreachable(address);
@@ -399,6 +400,9 @@ impl Client {
                 }
             };
             contacts.learn(members);
+            if let Some(micros) = time_micros.filter(|_| result.is_ok()) {
+                crate::cluster_time::follow(micros, sent.elapsed());
+            }
             match &result {
                 Ok(
                     Reply::Response(_)

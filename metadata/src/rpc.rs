@@ -176,6 +176,9 @@ pub(crate) struct CallReply {
     /// Addresses of the group's members.
     #[n(1)]
     pub(crate) members: Vec<String>,
+    /// The time of the cluster, in microseconds since 1970. Older members do not say it.
+    #[n(2)]
+    pub(crate) time_micros: Option<u64>,
 }
 
 #[derive(Debug, Encode, Decode)]

@@ -149,6 +149,7 @@ impl Server {
                 None => result = Err(Failure::Unavailable),
             }
         }
-        CallReply { result, members: self.members.addresses() }
+        let time_micros = crate::cluster_time::announced_micros();
+        CallReply { result, members: self.members.addresses(), time_micros }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The beginning of 2026. A clock that says less is wrong: that of a host without a battery starts anywhere.
-const EARLIEST_MS: u64 = 1_767_225_600_000;
+pub(crate) const EARLIEST_MS: u64 = 1_767_225_600_000;
 
 /// Milliseconds since 1970.
 #[expect(clippy::disallowed_methods, reason = "see above; nothing else depends on it")]

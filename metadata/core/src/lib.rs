@@ -13,12 +13,13 @@
 //! | `access`  | what users may do                                                     |
 //! | `service` | the interface for other crates, and the live view that is built on it |
 //!
-//! `clock`, `codec` and `planted` are below all layers, and `name` is above `model`. The hidden modules are public only
+//! `clock`, `cluster_time`, `codec` and `planted` are below all layers, and `name` is above `model`. The hidden modules are public only
 //! for `torus_metadata`.
 
 #[doc(hidden)]
 pub mod access;
 mod clock;
+pub mod cluster_time;
 #[doc(hidden)]
 pub mod codec;
 #[doc(hidden)]
@@ -64,6 +65,7 @@ pub use model::{
 };
 pub use model::{Clock, History, Past, Point, Privilege, Replay, Shortening, Span, SpanLog};
 pub use model::{ClusterSetting, DryRun, Effect, Force, Objection, ObjectionKind, Sacrifices};
+pub use model::{Hold, Holder, Moment, SpanWrites};
 pub use service::error::Error;
 pub use service::follow::follow;
 pub use service::queries::Queries;

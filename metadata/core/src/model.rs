@@ -17,6 +17,8 @@ mod form;
 mod head;
 pub(crate) mod healing;
 mod history;
+mod holding;
+mod holds;
 mod home;
 mod homing;
 mod importing;
@@ -72,7 +74,8 @@ pub use self::head::{Clock, Head, LogPosition};
 pub use self::healing::{
     Healing, Maintenance, Obstacle, SlowPeers, deciding_layouts, heal, obstacle,
 };
-pub use self::history::{History, Past, Point, Replay, Shortening};
+pub use self::history::{History, Moment, Past, Point, Replay, Shortening};
+pub use self::holds::{Hold, Holder};
 pub use self::home::{Home, HomePolicy, WriterSite};
 pub use self::importing::{final_name, temporary_name};
 pub use self::ledger::{AccessId, End, Ledger, Login, LoginId, LoginKind, Term};
@@ -92,7 +95,7 @@ pub use self::sacrifices::{Fork, FormerState, LaterChanges, LogExtent, Sacrifice
 pub use self::session::{CredentialsId, Disconnect, LostClient, Session, SessionOrigin};
 pub use self::settings::{Provision, VolumeDefaults, VolumeSetting};
 pub use self::snapshot::{Parent, Snapshot};
-pub use self::timeline::{Span, SpanLog};
+pub use self::timeline::{Span, SpanLog, SpanWrites};
 pub use self::volume::{
     ContentVersion, Lock, ProtectedKey, Retired, Tenancy, Trashed, Volume, Window,
 };

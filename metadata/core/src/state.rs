@@ -23,6 +23,7 @@ mod generation;
 mod group;
 mod healing;
 mod history;
+mod holds;
 mod homes;
 mod incidents;
 mod ledger;
@@ -64,7 +65,7 @@ use crate::model::{
     Answer, Applied, AuditEntry, Command, Event, FaultLog, FeatureLevel, Fork, GlobalMetadata,
     Group, Healing, Incident, IssuedCredentials, Ledger, Maintenance, NodeId, Outcome, Peer, Query,
     Refusal, Response, Revision, Ring, RingVersion, Sacrifices, Session, SessionId, Table, Token,
-    TokenId, Volume, VolumeDefaults, WriterSite,
+    TokenId, Volume, VolumeDefaults,
 };
 
 /// The volumes in one page of a list.
@@ -424,9 +425,8 @@ impl State {
             Command::LockAnyVolume { volume, session, writer, former } => {
                 self.lock_volume(volume, session, writer, former, None)
             }
-            Command::LockPlacedVolume { volume, session, writer, former } => {
-                self.lock_volume(volume, session, writer, former, Some(WriterSite::default()))
-            }
+            Command::LockPlacedVolume { volume, session, writer, former, level } => self
+                .lock_volume(volume, session, writer, former, level.or(Some(FeatureLevel::ROOM))),
             Command::ReportSite(volume, epoch, site) => self.report_site(volume, epoch, site),
             Command::MoveHomes(ring, moves) => self.move_homes(ring, moves),
             Command::PinAnySnapshot { volume, snapshot, session } => {
@@ -528,7 +528,13 @@ impl State {
             Command::Cool { elapsed_ms } => self.cool(elapsed_ms),
             Command::AgeHistory { elapsed_ms, now } => self.age_history(elapsed_ms, now),
             Command::ShortenHistory(volume, shortening) => self.shorten_history(volume, shortening),
-            Command::Rewind { volumes, now } => self.rewind(volumes, now),
+            Command::Rewind { volumes, now, keeps_size } => {
+                self.rewind(volumes, now, keeps_size == Some(true))
+            }
+            Command::HoldMoment(volume, moment, session) => {
+                self.hold_moment(volume, moment, session)
+            }
+            Command::KeepMoments(name, moments) => self.keep_moments(&name, moments),
             Command::EndReplay { volume, epoch, result, now } => {
                 self.end_replay((volume, epoch), result, now)
             }

@@ -6,6 +6,7 @@ use torus_dial::{Access, Caller, Duty, Role, User};
 use uuid::Uuid;
 
 use crate::clock::now_ms;
+use crate::cluster_time;
 use crate::model::{
     AuditEntry, Command, CredentialsId, IssuedCredentials, Privilege, Snapshot, SnapshotId, Task,
     Tenancy, Token, Volume, VolumeSetting,
@@ -65,8 +66,18 @@ pub fn admit(state: &State, caller: &Caller, command: &mut Command) -> Option<Au
         (Command::ReviewAccess { kept, .. }, _) => {
             *kept = caller.user.as_deref().map(|(id, _)| CredentialsId(*id))
         }
+        (Command::KeepMoments(_, all), _) => {
+            // It would decide what a second means that is still to come.
+            let latest = cluster_time::now_ms() / 1000 + 1;
+            all.iter_mut().for_each(|(_, it, _)| it.second = it.second.min(latest));
+        }
         // Not by the clock of the user's host, which may be wrong.
-        (Command::Rewind { now, .. }, _) => *now = now_ms() / 1000,
+        (Command::Rewind { now, .. }, _) => *now = cluster_time::now_ms() / 1000,
+        (
+            Command::CommitSnapshot { name, created_ms, .. }
+            | Command::SnapshotClosed { name, created_ms, .. },
+            _,
+        ) if name.starts_with(Snapshot::POINT) => *created_ms = cluster_time::now_ms(),
         (Command::CreateToken(Token { created_ms, expires_ms, .. }), _)
         | (Command::AddCredentials(IssuedCredentials { created_ms, expires_ms, .. }), _) => {
             let valid_ms = expires_ms.saturating_sub(*created_ms);
@@ -109,6 +120,7 @@ fn may_send(state: &State, id: Uuid, user: &User, sender: Sender, volumes: &[Vol
         Sender::Reader => is_operator || each(&reads),
         Sender::Writer => is_operator || each(&writes),
         Sender::SnapshotTaker => is_operator || each(&takes_snapshots),
+        Sender::PointTaker => is_operator || each(&|it| reads(it) || takes_snapshots(it)),
         Sender::BackupJob => has(Privilege::VolumeAdmin) || each(&backs_up) || each(&has_created),
         Sender::Creator => has(Privilege::VolumeAdmin) || each(&has_created),
         Sender::QuotaHolder => is_operator || user.quota.is_some(),
@@ -131,8 +143,9 @@ fn may_send(state: &State, id: Uuid, user: &User, sender: Sender, volumes: &[Vol
             let requests = state.volumes.values().flat_map(|volume| &volume.requests);
             is_operator
                 || requests.filter(|request| request.id == id).all(|request| {
-                    matches!(request.task, Task::Snapshot { .. })
-                        && request.group.iter().all(takes_snapshots)
+                    let Task::Snapshot { name, .. } = &request.task else { return false };
+                    let is_point = name.starts_with(Snapshot::POINT);
+                    request.group.iter().all(|it| takes_snapshots(it) || (is_point && reads(it)))
                 })
         }
     }
@@ -145,7 +158,12 @@ fn is_of_nodes(volume: &Volume, id: SnapshotId) -> bool {
 }
 
 fn shortens_history(volume: &Volume, settings: &[VolumeSetting]) -> bool {
-    settings
-        .iter()
-        .any(|it| matches!(it, VolumeSetting::HistoryMs(ms) if *ms < volume.history_ms()))
+    let Some(history) = &volume.history else { return false };
+    settings.iter().any(|setting| match *setting {
+        VolumeSetting::HistoryMs(ms) => ms < history.period_ms,
+        VolumeSetting::HistoryMinMs(ms) => Some(ms) < history.min_ms,
+        VolumeSetting::HistoryBudget(0) => history.budget.is_some(),
+        VolumeSetting::HistoryBudget(bytes) => bytes < volume.history_budget(),
+        _ => false,
+    })
 }

@@ -69,6 +69,10 @@ pub struct Reading {
     #[n(8)]
     #[cbor(default)]
     pub longest_wait_seconds: u64,
+    /// How far the date of the client's host is ahead of the [time of the cluster](crate::cluster_time).
+    #[n(9)]
+    #[cbor(default)]
+    pub clock_ahead_seconds: i64,
 }
 
 /// A peer's progress in verifying its copies. Unknown values are `None`.

@@ -13,7 +13,7 @@ use super::{
     Transaction, VolumeDefaults, VolumeFormat, VolumeSetting, Window, WriterId, WriterRequestId,
 };
 use super::{ClusterSetting, FormerState, Past, RingVersion, Shortening, Tenancy, WriterSite};
-use super::{Faults, SessionOrigin};
+use super::{Faults, FeatureLevel, Moment, SessionOrigin};
 
 /// A change of the state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -23,10 +23,7 @@ use super::{Faults, SessionOrigin};
 pub enum Command {
     /// Initialises the cluster; rejected if that was already done.
     #[n(0)]
-    Init {
-        #[n(0)] global: GlobalMetadata,
-        #[n(1)] ring: Ring,
-    },
+    Init { #[n(0)] global: GlobalMetadata, #[n(1)] ring: Ring },
     /// Allocates an ID in the Raft group for a peer.
     #[n(1)]
     AllocateNode {
@@ -56,16 +53,10 @@ pub enum Command {
     /// Deletes a volume that is not locked and has no clones. If it has snapshots, `force` is
     /// required.
     #[n(7)]
-    DeleteVolume {
-        #[n(0)] volume: VolumeId,
-        #[n(1)] force: bool,
-    },
+    DeleteVolume { #[n(0)] volume: VolumeId, #[n(1)] force: bool },
     /// Renames a volume, even while it is locked.
     #[n(8)]
-    RenameVolume {
-        #[n(0)] name: String,
-        #[n(1)] to: String,
-    },
+    RenameVolume { #[n(0)] name: String, #[n(1)] to: String },
     /// Creates a volume from a snapshot of another one; returns the new volume.
     #[n(9)]
     CloneVolume {
@@ -99,10 +90,7 @@ pub enum Command {
     /// Sends a request to the writers of locked volumes; returns its ID. Only a snapshot can be
     /// requested of several volumes at once, and only if they all have the same owner.
     #[n(13)]
-    AskWriters {
-        #[n(0)] volumes: Vec<VolumeId>,
-        #[n(1)] task: Task,
-    },
+    AskWriters { #[n(0)] volumes: Vec<VolumeId>, #[n(1)] task: Task },
     /// Withdraws a request from the writers that have not answered it.
     #[n(14)]
     WithdrawRequest {
@@ -499,6 +487,8 @@ pub enum Command {
         #[n(1)] session: SessionId,
         #[n(2)] writer: Option<WriterId>,
         #[n(3)] former: Option<Epoch>,
+        /// That of the client. Ignored below level 11, as older members do.
+        #[n(4)] level: Option<FeatureLevel>,
     },
     /// The writer says where it runs. A following volume without blocks gets that home at once.
     #[n(102)]
@@ -522,6 +512,8 @@ pub enum Command {
     Rewind {
         #[n(0)] volumes: Vec<(VolumeId, Epoch, Past)>,
         #[n(1)] now: u64,
+        /// Whether a volume that has grown since keeps its size. `None` stands for false, and needs no level 11.
+        #[n(2)] keeps_size: Option<bool>,
     },
     /// Ends the [replay](super::Replay) of the peer with this epoch.
     #[n(107)]
@@ -594,4 +586,10 @@ pub enum Command {
     /// Sets or removes the [password](super::Ledger::passwords) of a user, and ends that user's sessions of the console.
     #[n(137)]
     SetPassword(#[n(0)] CredentialsId, #[n(1)] Option<ProtectedKey>),
+    /// Keeps what a moment needs until the session ends.
+    #[n(138)]
+    HoldMoment(#[n(0)] VolumeId, #[n(1)] Moment, #[n(2)] SessionId),
+    /// Keeps these moments as snapshots with one name, or none of them. Each comes with the size of its volume then.
+    #[n(139)]
+    KeepMoments(#[n(0)] String, #[n(1)] Vec<(VolumeId, Moment, u64)>),
 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::PeerId;
@@ -48,6 +49,9 @@ pub struct Findings {
     /// The end of the windows that the log had when an operator cut it. No census changes it.
     #[n(3)]
     pub cut_before: Option<LogPosition>,
+    /// The seconds of the history that need lost pages, in order. `None` if there are none, and before level 11.
+    #[n(4)]
+    pub lost_seconds: Option<Vec<RangeInclusive<u64>>>,
 }
 
 /// The blocks that a volume needs, compared with those that the peers have.

@@ -1,6 +1,6 @@
 //! The history of a volume, as the metadata stores it. `docs/decisions/history.md` has the design.
 //!
-//! Seconds count from 1970, by the clock of the volume's writer. The volume *as of* a second has the writes of all
+//! Seconds count from 1970, by the [time of the cluster](crate::cluster_time). The volume *as of* a second has the writes of all
 //! earlier ones.
 
 use std::ops::RangeInclusive;
@@ -34,6 +34,12 @@ pub struct History {
     /// Whether the history has dropped its whole log. It resumes after a while.
     #[n(6)]
     pub is_paused: bool,
+    /// This much of it never gives way.
+    #[n(7)]
+    pub min_ms: Option<u64>,
+    /// The bytes of one copy that it keeps when other volumes need space. `None`: as many as the volume has data.
+    #[n(8)]
+    pub budget: Option<u64>,
 }
 
 /// The fields that only the points of a history have. A point is a hidden snapshot.
@@ -45,6 +51,19 @@ pub struct Point {
     /// The second in which the volume was rewound, if it had this content until then.
     #[n(1)]
     pub until: Option<u64>,
+}
+
+/// A volume as of a second: a point, and the writes before that second in the log up to a later point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Moment {
+    #[n(0)]
+    pub base: SnapshotId,
+    /// The same as `base` if no log is needed.
+    #[n(1)]
+    pub end: SnapshotId,
+    /// The first second whose writes are left out.
+    #[n(2)]
+    pub second: u64,
 }
 
 /// A request to apply the log between two points to a volume that starts as the first of them.
@@ -63,9 +82,15 @@ pub struct Replay {
     /// The first second whose writes are left out.
     #[n(4)]
     pub second: u64,
-    /// The minimum size in bytes, as a clone can be larger than its source was.
+    /// The minimum size in bytes, as the result can be larger than its source was.
     #[n(5)]
     pub least_size: u64,
+}
+
+impl Replay {
+    pub fn moment(&self) -> Moment {
+        Moment { base: self.base, end: self.end, second: self.second }
+    }
 }
 
 /// The target of a rewind.
@@ -77,7 +102,8 @@ pub enum Past {
     Snapshot(#[n(0)] SnapshotId),
 }
 
-/// What a history drops when space is short. Each variant includes the previous ones.
+/// What a history drops when space is short. Each variant includes the previous ones. None drops the [minimum](History::min_ms),
+/// a [hold](super::Hold), or from level 11 on a point that undoes a rewind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Shortening {
     /// The log before this point.
@@ -98,6 +124,15 @@ impl History {
     pub(crate) fn check(period_ms: u64) -> Result<(), Refusal> {
         let is_valid = period_ms == 0 || Self::PERIOD_MS.contains(&period_ms);
         if is_valid { Ok(()) } else { Err(Refusal::HISTORY_PERIOD) }
+    }
+
+    /// The leader counts twice between two points, and at least every ten minutes.
+    pub(crate) fn step_ms(&self) -> u64 {
+        (self.spacing_ms() / 2).min(600_000)
+    }
+
+    pub(crate) fn has_passed(&self, time_ms: u64, since_ms: u64) -> bool {
+        self.age_ms.saturating_sub(since_ms) >= time_ms
     }
 
     /// The longest time between two points of a volume that is written. The log expires from point to point.

@@ -64,6 +64,12 @@ pub enum VolumeSetting {
     /// 0 turns the history off, and deletes it.
     #[n(11)]
     HistoryMs(#[n(0)] u64),
+    /// 0: all of the history may give way.
+    #[n(12)]
+    HistoryMinMs(#[n(0)] u64),
+    /// In bytes of one copy. 0: as many as the volume has data.
+    #[n(13)]
+    HistoryBudget(#[n(0)] u64),
 }
 
 /// A volume that is created together with its settings.
@@ -108,6 +114,7 @@ impl VolumeSetting {
             | Self::Copies(_) => FeatureLevel::CLASSES,
             Self::Home(_) => FeatureLevel::ROOM,
             Self::HistoryMs(_) => FeatureLevel::HISTORY,
+            Self::HistoryMinMs(_) | Self::HistoryBudget(_) => FeatureLevel::HOLDS,
         }
     }
 }
@@ -118,8 +125,12 @@ impl Volume {
     /// # Errors
     /// [`Refusal::Invalid`] for a value that is not allowed. The settings before it stay applied.
     pub fn apply(&mut self, settings: Vec<VolumeSetting>) -> Result<(), Refusal> {
+        // They need a period, which may follow.
+        let (mut min_ms, mut budget) = (None, None);
         for setting in settings {
             match setting {
+                VolumeSetting::HistoryMinMs(ms) => min_ms = Some(ms),
+                VolumeSetting::HistoryBudget(bytes) => budget = Some(bytes),
                 VolumeSetting::Iops(iops) => self.limits.iops = iops,
                 VolumeSetting::BytesPerSecond(1..BANDWIDTH_MIN) => return Err(Refusal::BANDWIDTH),
                 VolumeSetting::BytesPerSecond(bytes) => self.limits.bytes_per_second = bytes,
@@ -151,11 +162,22 @@ impl Volume {
                 }
             }
         }
+        self.limit_history(min_ms, budget)?;
         self.classes.check()?;
         if self.labels.len() > LABELS_MAX {
             return Err(Refusal::LABEL_LIMIT);
         }
         Ok(())
+    }
+
+    /// `None` keeps a setting, and 0 removes it.
+    fn limit_history(&mut self, min_ms: Option<u64>, budget: Option<u64>) -> Result<(), Refusal> {
+        let Some(history) = &mut self.history else {
+            return if min_ms.max(budget) > Some(0) { Err(Refusal::HISTORY_OFF) } else { Ok(()) };
+        };
+        history.min_ms = min_ms.or(history.min_ms).filter(|it| *it > 0);
+        history.budget = budget.or(history.budget).filter(|it| *it > 0);
+        if history.min_ms > Some(history.period_ms) { Err(Refusal::HISTORY_MIN) } else { Ok(()) }
     }
 
     /// The period of the volume's history; 0 if it has none.
@@ -193,6 +215,8 @@ impl VolumeDefaults {
             | VolumeSetting::BytesPerSecond(_)
             | VolumeSetting::BurstMs(_)
             | VolumeSetting::Label(..)
+            | VolumeSetting::HistoryMinMs(_)
+            | VolumeSetting::HistoryBudget(_)
             | VolumeSetting::Copies(_) => {}
         }
     }
@@ -247,6 +271,12 @@ impl fmt::Display for VolumeSetting {
             Self::Home(policy) => write!(f, "home {policy}"),
             Self::HistoryMs(0) => write!(f, "no history"),
             Self::HistoryMs(ms) => write!(f, "history {:?}", Duration::from_millis(*ms)),
+            Self::HistoryMinMs(0) => write!(f, "no minimum of history"),
+            Self::HistoryMinMs(ms) => {
+                write!(f, "history of at least {:?}", Duration::from_millis(*ms))
+            }
+            Self::HistoryBudget(0) => write!(f, "the default budget for history"),
+            Self::HistoryBudget(bytes) => write!(f, "a budget of {} for history", Size(*bytes)),
             Self::Copies(None) => write!(f, "the cluster's replication"),
             Self::Copies(Some(copies)) => write!(f, "replication {copies}"),
         }

@@ -2,8 +2,11 @@
 
 use std::ops::RangeInclusive;
 
+use rangemap::RangeInclusiveSet;
+
 use super::{
-    Clock, Feed, Head, History, LogPosition, Point, Replay, Snapshot, SnapshotOwner, Volume,
+    Clock, Feed, Head, History, LogPosition, Point, Replay, Snapshot, SnapshotId, SnapshotOwner,
+    Volume,
 };
 
 /// A point, and the part of the history that is reconstructed from it.
@@ -28,6 +31,15 @@ pub enum SpanLog<'a> {
     GivenUp,
 }
 
+/// Upper bounds, in bytes of one copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SpanWrites {
+    /// The new data that the end of the span has.
+    pub added: u64,
+    /// What the history keeps for the span, beside the data of its end.
+    pub kept: u64,
+}
+
 impl Span<'_> {
     /// Whether going back to it undoes a rewind.
     pub fn ends_with_rewind(&self) -> bool {
@@ -36,7 +48,7 @@ impl Span<'_> {
 
     /// The seconds that can be reconstructed from the span. A point may contain writes of its own second, so it
     /// represents that second only if its log was dropped.
-    fn seconds(&self) -> RangeInclusive<u64> {
+    pub fn seconds(&self) -> RangeInclusive<u64> {
         let own = self.base.clock().second;
         let last = match self.log {
             SpanLog::EmptyUntil(second) => second,
@@ -45,6 +57,29 @@ impl Span<'_> {
             SpanLog::GivenUp => return own..=own,
         };
         own.saturating_add(1)..=last
+    }
+
+    /// What was written in the span, as of the newest checkpoint.
+    pub fn writes(&self, block_size: u32) -> Option<SpanWrites> {
+        let (base, end) = (&self.base.head, self.end?);
+        let (from, to) = (base.clock?, end.clock?);
+        let log = to.blocks.saturating_sub(from.blocks).saturating_mul(block_size.into());
+        // New data replaces nothing, and trimmed data needs no log.
+        let written = to.written.saturating_sub(from.written);
+        let replaced = written.saturating_add(base.used_bytes).saturating_sub(end.used_bytes);
+        let stored = |bytes: u64| match log < written {
+            true => u64::try_from(u128::from(bytes) * u128::from(log) / u128::from(written)).ok(),
+            false => Some(bytes),
+        };
+        let kept = match self.has_log() {
+            true => stored(replaced)?.saturating_add(log.saturating_sub(written)),
+            false => stored(replaced.min(base.used_bytes))?,
+        };
+        Some(SpanWrites { added: stored(written.min(end.used_bytes))?, kept })
+    }
+
+    pub fn has_log(&self) -> bool {
+        matches!(self.log, SpanLog::Until(_) | SpanLog::Open)
     }
 }
 
@@ -77,8 +112,13 @@ impl Snapshot {
 }
 
 impl Volume {
-    /// The snapshots that users see, oldest first.
+    /// The snapshots that users see: those that were taken, and then the [kept seconds](Self::kept_seconds).
     pub fn listed_snapshots(&self) -> impl DoubleEndedIterator<Item = &Snapshot> + Clone {
+        self.taken_snapshots().chain(self.kept_seconds().map(|(it, _)| it))
+    }
+
+    /// The snapshots of users and features that have a map of their own, oldest first.
+    pub fn taken_snapshots(&self) -> impl DoubleEndedIterator<Item = &Snapshot> + Clone {
         self.snapshots.iter().filter(|it| it.point().is_none())
     }
 
@@ -150,48 +190,57 @@ impl Volume {
         spans.max_by_key(|it| it.log != SpanLog::GivenUp)
     }
 
-    /// The seconds up to `now` that its history covers, in order.
+    /// The seconds up to `now` that its history covers, in order. Those with lost pages are not among them.
     pub fn covered(&self, now: u64) -> Vec<RangeInclusive<u64>> {
-        let seconds = |it: &Span<'_>| (*it.seconds().start(), now.min(*it.seconds().end()));
-        let mut parts: Vec<_> = self.spans().iter().map(seconds).collect();
-        parts.retain(|(first, last)| first <= last);
-        parts.sort_unstable();
-        let mut covered: Vec<RangeInclusive<u64>> = Vec::new();
-        for (first, last) in parts {
-            match covered.last_mut() {
-                Some(before) if first <= before.end() + 1 => {
-                    *before = *before.start()..=last.max(*before.end());
-                }
-                _ => covered.push(first..=last),
-            }
-        }
-        covered
+        let mut covered = self.recorded(now);
+        self.lost_seconds()
+            .iter()
+            .filter(|it| !it.is_empty())
+            .for_each(|it| covered.remove(it.clone()));
+        covered.into_iter().collect()
+    }
+
+    /// Whether some of the seconds up to `now` would be covered if no page were lost.
+    pub fn has_lost_seconds(&self, now: u64) -> bool {
+        self.lost_seconds().iter().any(|it| !it.is_empty() && self.recorded(now).overlaps(it))
+    }
+
+    fn recorded(&self, now: u64) -> RangeInclusiveSet<u64> {
+        let seconds = |it: &Span<'_>| *it.seconds().start()..=now.min(*it.seconds().end());
+        self.spans().iter().map(seconds).filter(|it| !it.is_empty()).collect()
     }
 
     /// About how many bytes of one copy its history keeps beside the present data, as of the newest checkpoint.
     pub fn history_bytes(&self, block_size: u32) -> u64 {
-        let kept = |span: Span<'_>| {
-            let base = &span.base.head;
-            let end = span.end?;
-            let from = base.clock?;
-            let to = end.clock?;
-            let log = to.blocks.saturating_sub(from.blocks).saturating_mul(block_size.into());
-            // New data replaces nothing, and trimmed data needs no log.
-            let written = to.written.saturating_sub(from.written);
-            let replaced = written.saturating_add(base.used_bytes).saturating_sub(end.used_bytes);
-            let stored = |bytes: u64| match log < written {
-                true => u64::try_from(u128::from(bytes) * u128::from(log) / u128::from(written)),
-                false => Ok(bytes),
-            };
-            match span.log {
-                SpanLog::Until(_) | SpanLog::Open => {
-                    Some(stored(replaced).ok()?.saturating_add(log.saturating_sub(written)))
-                }
-                SpanLog::EmptyUntil(_) | SpanLog::GivenUp => {
-                    stored(replaced.min(base.used_bytes)).ok()
-                }
-            }
-        };
-        self.spans().into_iter().filter_map(kept).fold(0, u64::saturating_add)
+        let writes = self.spans().into_iter().filter_map(|span| span.writes(block_size));
+        writes.map(|it| it.kept).fold(0, u64::saturating_add)
+    }
+
+    /// The [budget](History::budget) of its history.
+    pub fn history_budget(&self) -> u64 {
+        let data = self.head.as_ref().map_or(0, |it| it.used_bytes);
+        self.history.as_ref().map_or(0, |it| it.budget.unwrap_or(data))
+    }
+
+    /// The part of a budget that was set, and that the history has not filled yet. Plans count it as used.
+    pub fn history_reserve(&self, block_size: u32) -> u64 {
+        let budget = self.history.as_ref().and_then(|it| it.budget);
+        budget.map_or(0, |it| it.saturating_sub(self.history_bytes(block_size)))
+    }
+
+    /// The point from which on the log is part of the history's [minimum](History::min_ms), if it has one.
+    pub fn minimum_from(&self) -> Option<SnapshotId> {
+        let history = self.history.as_ref()?;
+        // A count may come just after a point was taken.
+        let time_ms = history.min_ms?.saturating_add(history.step_ms());
+        let is_old =
+            |it: &&Snapshot| it.point().is_some_and(|it| history.has_passed(time_ms, it.age_ms));
+        let first = self.points().rfind(is_old).or(self.points().next());
+        Some(first.map_or(SnapshotId(0), |it| it.id))
+    }
+
+    /// The seconds that need pages which are lost, in order.
+    pub fn lost_seconds(&self) -> &[RangeInclusive<u64>] {
+        self.findings.as_ref().and_then(|it| it.lost_seconds.as_deref()).unwrap_or_default()
     }
 }

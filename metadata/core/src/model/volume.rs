@@ -10,9 +10,10 @@ use torus_dial::Name;
 use uuid::Uuid;
 
 use super::{
-    Census, Classes, Compaction, Cooling, Feed, Findings, Head, History, Home, Limits, LogPosition,
-    Loss, LostClient, Parent, Revision, Ring, RingVersion, SessionId, Snapshot, SnapshotId,
-    SnapshotOwner, VolumeFormat, WriterAnswer, WriterId, WriterRequest, WriterSite,
+    Census, Classes, Compaction, Cooling, FeatureLevel, Feed, Findings, Head, History, Hold, Home,
+    Limits, LogPosition, Loss, LostClient, Parent, Revision, Ring, RingVersion, SessionId,
+    Snapshot, SnapshotId, SnapshotOwner, VolumeFormat, WriterAnswer, WriterId, WriterRequest,
+    WriterSite,
 };
 
 /// A block volume.
@@ -150,6 +151,12 @@ pub struct Volume {
     /// Set until a client opens the volume again, or an operator acknowledges it.
     #[n(43)]
     pub lost_client: Option<Box<LostClient>>,
+    /// The feature level of the last writer's program. `None` if that or the cluster was from before level 11.
+    #[n(44)]
+    pub writer_level: Option<FeatureLevel>,
+    /// `None` while there are none.
+    #[n(45)]
+    pub holds: Option<Vec<Hold>>,
 }
 
 /// A deleted volume that others still need. It is renamed, and goes to the trash after them.
@@ -254,6 +261,8 @@ impl Volume {
             writer_site: None,
             history: None,
             lost_client: None,
+            writer_level: None,
+            holds: None,
         }
     }
 
@@ -296,6 +305,7 @@ impl Volume {
     /// The sessions that have the volume or one of its snapshots open.
     pub fn sessions(&self) -> impl Iterator<Item = &SessionId> {
         let readers = self.snapshots.iter().flat_map(|snapshot| &snapshot.readers);
+        let readers = readers.chain(self.holds().iter().filter_map(Hold::reader));
         self.lock.iter().map(|lock| &lock.session).chain(self.sharers.keys()).chain(readers)
     }
 

@@ -67,6 +67,7 @@ impl State {
                 "either live or in the trash: {volume:?}"
             );
             volume.check_snapshots();
+            volume.check_holds();
             volume.check_cooling();
             self.check_windows(volume);
             self.check_parent(volume);
@@ -140,11 +141,22 @@ impl Volume {
     }
 
     fn check_snapshots(&self) {
-        let names: BTreeSet<_> = self.snapshots.iter().map(|snapshot| &snapshot.name).collect();
-        assert_eq!(names.len(), self.snapshots.len(), "snapshots share a name: {self:?}");
+        let names: BTreeSet<_> = self.listed_snapshots().map(|snapshot| &snapshot.name).collect();
+        assert_eq!(
+            names.len(),
+            self.listed_snapshots().count(),
+            "snapshots share a name: {self:?}"
+        );
         let ids = || self.snapshots.iter().map(|snapshot| snapshot.id);
         assert!(ids().is_sorted_by(|a, b| a < b), "snapshots are out of order: {self:?}");
         assert!(ids().all(|id| id <= self.last_snapshot_id), "an unassigned snapshot ID: {self:?}");
+    }
+
+    fn check_holds(&self) {
+        let has_points = self.holds().iter().all(|it| self.points_of(it.moment).is_some());
+        assert!(has_points, "a hold lacks its points: {self:?}");
+        let is_safe = self.held_log().is_empty() || !self.has_older_writer() || self.feed.is_some();
+        assert!(is_safe, "an older writer would delete a log that is held: {self:?}");
     }
 
     /// Only sealed blocks can be cold, and only the head proves that they are.

@@ -71,6 +71,8 @@ pub(crate) enum Sender {
     Writer,
     /// Operators, and the writers and backup jobs of the volumes.
     SnapshotTaker,
+    /// The same, and clients that may read the volumes.
+    PointTaker,
     /// Admins, the backup jobs of the volumes, and the client that has created them.
     BackupJob,
     /// Admins, and the client that has created the volumes.

@@ -9,7 +9,7 @@ use super::snapshots::{add_snapshot, release_checkpoint};
 use super::validation::{check_size, in_use};
 use super::{Action, Change, State, requests};
 use crate::model::{
-    Event, FeatureLevel, Feed, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit,
+    Event, FeatureLevel, Feed, HomePolicy, LogPosition, Refusal, SnapshotId, Volume, VolumeEdit,
 };
 
 /// Readers whose page is pushed out ask again.
@@ -74,6 +74,17 @@ impl State {
         }
     }
 
+    /// The home and the history period of a restored volume or a standby. Older members take only the defaults.
+    fn inherited(&self, source: &Volume) -> (HomePolicy, u64) {
+        let source = (self.level >= FeatureLevel::HOLDS).then_some(source);
+        let home = source.map(Volume::home_policy).filter(|it| *it != HomePolicy::None);
+        let history_ms = source.map(Volume::history_ms).filter(|it| *it > 0);
+        (
+            home.unwrap_or_else(|| self.defaults.home_policy()),
+            history_ms.or(self.defaults.history_ms).unwrap_or(0),
+        )
+    }
+
     /// Makes all edits or none.
     pub(super) fn edit_volumes(
         &mut self,
@@ -85,6 +96,7 @@ impl State {
         let mut rings = BTreeSet::new();
         for (id, edit) in edits {
             let volume = if let VolumeEdit::Create(new) = edit {
+                let (home, history_ms) = self.inherited(&new);
                 let Volume {
                     name,
                     size,
@@ -114,8 +126,9 @@ impl State {
                 if !volume.classes.are_set() {
                     self.give_default_classes(&mut volume);
                 }
-                volume.set_home_policy(self.defaults.home_policy());
-                volume.set_history(self.defaults.history_ms.unwrap_or(0))?;
+                volume.set_home_policy(home);
+                self.drop_unusable_home(&mut volume);
+                volume.set_history(history_ms)?;
                 self.place_new(&mut volume)?;
                 self.shelter(&mut volume);
                 volume

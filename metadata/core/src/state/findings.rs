@@ -3,7 +3,7 @@
 use torus_blockstore::{Epoch, PeerId, VolumeId};
 
 use super::{Change, State};
-use crate::model::{Event, FaultLog, Findings, LostLog, Refusal, StoreReport};
+use crate::model::{Event, FaultLog, FeatureLevel, Findings, LostLog, Refusal, StoreReport};
 
 impl State {
     pub(super) fn record_findings(
@@ -11,7 +11,9 @@ impl State {
         all: Vec<(VolumeId, Findings)>,
     ) -> Result<Change, Refusal> {
         let mut events = Vec::new();
-        for (id, new) in all {
+        for (id, mut new) in all {
+            // Older members ignore them.
+            new.lost_seconds.take_if(|_| self.level < FeatureLevel::HOLDS);
             let Some(volume) = self.volumes.get_mut(&id).or(self.trash.get_mut(&id)) else {
                 continue;
             };

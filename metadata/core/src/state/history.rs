@@ -8,18 +8,19 @@ use std::time::Duration;
 use torus_blockstore::VolumeId;
 
 use super::snapshots::{UNSWEPT_MAX, push_snapshot};
+use super::validation::recorded_until;
 use super::{Change, State};
 use crate::model::{
-    Command, Event, History, Point, Refusal, Shortening, Snapshot, SnapshotId, SnapshotOwner,
-    Volume,
+    Command, Event, FeatureLevel, History, Outcome, Point, Refusal, Shortening, Snapshot,
+    SnapshotId, SnapshotOwner, Volume,
 };
 
 /// Every change of a volume sends all its points to the watchers. Those of rewinds come on top.
 const POINTS_MAX: usize = 48;
-/// The leader counts twice between two points, and at least this often.
-const STEP_MAX_MS: u64 = 600_000;
 /// The shortest pause of a history that has given up its log. The space must have been freed before it begins again.
 const PAUSE_MIN_MS: u64 = 30_000;
+/// The longest one.
+const PAUSE_MAX_MS: u64 = 600_000;
 /// The most volumes that one count changes. Each is an event.
 const CHANGES_MAX: usize = 32;
 
@@ -33,6 +34,9 @@ impl State {
         if let Some(before) = before.filter(|it| it.history.is_some()) {
             if before.replay().is_some() {
                 return Err(Refusal::REPLAYING);
+            }
+            if before.is_history_frozen() {
+                return Err(Refusal::HOLDS_OLD_CLIENT);
             }
             volume.retire_points(|_| true);
             volume.release_log(before.history.as_ref().and_then(|it| it.log_from), None);
@@ -51,9 +55,10 @@ impl State {
             history.counted_at = Some(now);
         }
         let mut events = Vec::new();
+        let recorded_until = recorded_until(self.level, now);
         for id in self.due_histories() {
             let volume = self.volume_mut(id)?;
-            volume.expire();
+            volume.expire(recorded_until);
             events.push(Event::VolumeChanged(volume.clone()));
         }
         Change::done(events)
@@ -80,53 +85,52 @@ impl State {
     fn due_histories(&self) -> Vec<VolumeId> {
         let replayed: BTreeSet<_> =
             self.volumes.values().filter_map(Volume::replay).map(|it| it.source).collect();
-        let due = self.volumes.values().filter(|it| !replayed.contains(&it.id) && it.must_expire());
+        let waits = |it: &Volume| replayed.contains(&it.id) || it.is_history_frozen();
+        let due = self.volumes.values().filter(|it| !waits(it) && it.must_expire());
         due.map(|it| it.id).take(CHANGES_MAX).collect()
     }
 
-    /// Skips a volume that is being rewound, as it may have to go back to its last point.
+    /// Skips a volume that is being rewound, as it may have to go back to its last point. From level 11 on, it returns the
+    /// volume if that has changed.
     pub(super) fn shorten_history(
         &mut self,
         id: VolumeId,
         shortening: Shortening,
     ) -> Result<Change, Refusal> {
-        let series = self.next_revision().0;
+        let (series, has_holds) = (self.next_revision().0, self.level >= FeatureLevel::HOLDS);
         let volume = self.volume_mut(id)?;
-        if volume.history.is_none() || volume.replay().is_some() {
+        if volume.history.is_none() || volume.replay().is_some() || volume.is_history_frozen() {
             return Change::nothing();
         }
-        let before = volume.clone();
-        match shortening {
-            Shortening::LogBefore(point) if volume.points().any(|it| it.id == point) => {
-                volume.keep_log_from(point);
+        let (before, minimum) = (volume.clone(), volume.minimum_from());
+        match (shortening, minimum) {
+            (Shortening::LogBefore(point), _) if volume.points().any(|it| it.id == point) => {
+                volume.keep_log_from(point.min(minimum.unwrap_or(point)));
             }
-            Shortening::LogBefore(_) => {}
-            Shortening::WholeLog => volume.pause_history(series),
-            Shortening::PointsFrom(first) => {
-                volume.pause_history(series);
-                volume.retire_points(|it| it >= first);
-            }
+            (Shortening::LogBefore(_), _) => {}
+            (_, Some(first)) => volume.keep_log_from(first),
+            (_, None) => volume.pause_history(series),
+        }
+        if let Shortening::PointsFrom(first) = shortening {
+            let spans = before.spans();
+            let undoes = |id| spans.iter().any(|it| it.base.id == id && it.ends_with_rewind());
+            volume.retire_points(|it| {
+                it >= first && minimum.is_none_or(|from| it < from) && !(has_holds && undoes(it))
+            });
         }
         // Several peers ask for the same.
         if *volume == before {
             return Change::nothing();
         }
         volume.history.iter_mut().for_each(|it| it.shortened_at_ms = Some(it.age_ms));
-        Change::done(vec![Event::VolumeChanged(volume.clone())])
+        let outcome = if has_holds { Outcome::Volume(volume.clone()) } else { Outcome::Done };
+        Change::with(outcome, vec![Event::VolumeChanged(volume.clone())])
     }
 }
 
 impl History {
-    fn step_ms(&self) -> u64 {
-        (self.spacing_ms() / 2).min(STEP_MAX_MS)
-    }
-
-    fn has_passed(&self, time_ms: u64, since_ms: u64) -> bool {
-        self.age_ms.saturating_sub(since_ms) >= time_ms
-    }
-
     fn must_resume(&self) -> bool {
-        let pause_ms = self.spacing_ms().clamp(PAUSE_MIN_MS, STEP_MAX_MS);
+        let pause_ms = self.spacing_ms().clamp(PAUSE_MIN_MS, PAUSE_MAX_MS);
         self.is_paused && self.shortened_at_ms.is_none_or(|at| self.has_passed(pause_ms, at))
     }
 
@@ -146,10 +150,18 @@ impl Volume {
 
     /// Makes the head a point, unless it is one. It must have a clock. While the volume is open, only its writer may ask for
     /// this: it deletes the maps that it does not know to be needed.
-    pub(super) fn add_point(&mut self, size: u64) -> Result<SnapshotId, Refusal> {
-        let (Some(head), Some(history)) = (self.head.clone(), self.history.clone()) else {
+    ///
+    /// A later span hides the seconds of earlier ones. So its time can go back only as far as `recorded_until`.
+    pub(super) fn add_point(
+        &mut self,
+        size: u64,
+        recorded_until: u64,
+    ) -> Result<SnapshotId, Refusal> {
+        let (Some(mut head), Some(history)) = (self.head.clone(), self.history.clone()) else {
             return Err(Refusal::NoCheckpoint);
         };
+        let earliest = self.last_point().map_or(0, |it| it.clock().second).min(recorded_until);
+        head.clock.iter_mut().for_each(|it| it.second = it.second.max(earliest));
         let is_head = |it: &&Snapshot| {
             let needs_parent = self.parent.is_some_and(|it| it.needed_by_head);
             it.head.has_inode_of(&head)
@@ -255,14 +267,14 @@ impl Volume {
             || self.last_expired().is_some()
     }
 
-    fn expire(&mut self) {
+    fn expire(&mut self, recorded_until: u64) {
         if let Some(last) = self.last_expired() {
             let next = self.points().find(|it| it.id > last).map(|it| it.id);
             next.into_iter().for_each(|next| self.keep_log_from(next));
             self.retire_points(|it| it <= last);
         }
         if self.lacks_point() {
-            let added = self.add_point(self.size);
+            let added = self.add_point(self.size, recorded_until);
             assert!(added.is_ok(), "a volume that lacks a point has a head and a history");
         }
         if let Some(history) = &mut self.history {
@@ -296,7 +308,7 @@ impl Volume {
         self.compaction.changed_in = Some(self.epoch);
     }
 
-    /// They are deleted as soon as no clone and no replay needs them.
+    /// They are deleted as soon as no clone, no replay and no hold needs them.
     fn retire_points(&mut self, is_chosen: impl Fn(SnapshotId) -> bool) {
         let chosen =
             self.snapshots.iter_mut().filter(|it| it.point().is_some() && is_chosen(it.id));

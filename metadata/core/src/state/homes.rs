@@ -6,7 +6,8 @@ use torus_blockstore::{Epoch, Layout, VolumeId};
 
 use super::{Change, State};
 use crate::model::{
-    Event, Home, HomePolicy, Refusal, Ring, RingMember, RingVersion, Volume, WriterSite,
+    Event, FeatureLevel, Home, HomePolicy, Refusal, Ring, RingMember, RingVersion, Volume,
+    WriterSite,
 };
 use crate::planted::{InjectedBug, is_planted};
 
@@ -80,6 +81,22 @@ impl State {
         is_lost
     }
 
+    /// For a restored volume. Its home may be a host of another cluster, or the one whose failure it is restored after.
+    pub(super) fn drop_unusable_home(&self, volume: &mut Volume) {
+        let Some(ring) = self.rings.get(&self.ring).filter(|_| self.level >= FeatureLevel::HOLDS)
+        else {
+            return;
+        };
+        if self.check_move(volume, ring).is_err() {
+            volume.home = None;
+            volume.set_home_policy(if volume.copies(ring) == 1 {
+                HomePolicy::Follow
+            } else {
+                HomePolicy::None
+            });
+        }
+    }
+
     /// Leaves out the moves that have become impossible since they were planned.
     pub(super) fn move_homes(
         &mut self,
@@ -130,6 +147,8 @@ impl State {
 
     /// A host has a new name once a member has taken that, and no other runs under the old one. A name under which members are
     /// absent may be that of another machine, whose volumes must stay apart, unless they have reported the same one.
+    ///
+    /// A member that is on another machine than those that it leaves behind is a disk that was moved. Their homes stay.
     pub(super) fn rename_homes(&mut self, new: &Ring) -> Vec<Event> {
         let is_absent = |it: &RingMember| {
             self.peers.get(&it.peer).is_some_and(|it| it.presence.absent_ms().is_some())
@@ -141,7 +160,12 @@ impl State {
         let new_name = |old: &RingMember| {
             let name = new.members.iter().find(|it| it.peer == old.peer)?.host();
             let is_other = |it: &RingMember| machine(it).is_none() || machine(it) != machine(old);
+            let is_left =
+                |it: &RingMember| machine(it).zip(machine(old)).is_some_and(|(a, b)| a != b);
+            let has_moved = self.level >= FeatureLevel::HOLDS
+                && new.members.iter().filter(|it| it.host() == old.host()).any(is_left);
             let is_renamed = name != old.host()
+                && !has_moved
                 && new.members.iter().filter(|it| it.host() == old.host()).all(is_absent)
                 && !members.iter().filter(|it| it.host() == name && is_other(it)).any(is_absent);
             is_renamed.then(|| (old.host().to_owned(), name.to_owned()))

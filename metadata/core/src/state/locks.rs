@@ -19,12 +19,17 @@ impl State {
         session: SessionId,
         writer: Option<WriterId>,
         former: Option<Epoch>,
-        site: Option<WriterSite>,
+        // `None`: from before level 10.
+        client: Option<FeatureLevel>,
     ) -> Result<Change, Refusal> {
         let holder = self.session(session)?;
         let Self { level, floor, .. } = *self;
         let volume = self.volume_mut(volume)?;
-        if site.is_none() && volume.needs_new_writer() {
+        let site = client.map(|_| WriterSite::default());
+        let client = client.filter(|it| level.min(*it) >= FeatureLevel::HOLDS);
+        if (site.is_none() && volume.needs_new_writer())
+            || (client.is_none() && volume.excludes_older_writers())
+        {
             return Err(too_new(volume));
         }
         if writer.is_some() && former != Some(volume.epoch) {
@@ -43,6 +48,7 @@ impl State {
         }
         volume.writer = writer;
         volume.writer_site = site;
+        volume.writer_level = client;
         give_lock(volume, &holder);
         requests::fail_all(volume);
         Change::with(Outcome::Epoch(volume.epoch), vec![Event::VolumeChanged(volume.clone())])

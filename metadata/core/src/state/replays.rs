@@ -1,7 +1,7 @@
 //! Clones of a volume as it was at some second, and rewinds.
 //!
 //! Both start as a point of the history. If writes followed that, the volume gets the feed [`Feed::Replaying`], and a peer
-//! applies them. A rewind takes a point before and after, so the history has both contents.
+//! adds them to its map. A rewind takes a point before and after, so the history has both contents.
 
 use std::collections::BTreeSet;
 
@@ -9,11 +9,11 @@ use torus_blockstore::{Epoch, VolumeId};
 
 use super::feeds::fence;
 use super::floor::Floor;
-use super::validation::check_size;
+use super::validation::{check_size, recorded_until};
 use super::{Change, State, requests};
 use crate::model::{
-    Clock, Event, Feed, History, Outcome, Past, Refusal, Replay, SnapshotId, Span, SpanLog, Volume,
-    WriterRequestId,
+    Clock, Event, FeatureLevel, Feed, History, Holder, Moment, Outcome, Past, Refusal, Replay,
+    SnapshotId, Span, Volume, WriterRequestId,
 };
 
 /// Points at which a volume was rewound are not thinned out.
@@ -26,21 +26,22 @@ impl State {
         source: &Volume,
         second: u64,
     ) -> Result<(SnapshotId, Option<Replay>), Refusal> {
-        let span = source.span_at(second).ok_or(Refusal::NOT_COVERED)?;
+        let Moment { base, end, .. } = source.moment_at(second).ok_or(Refusal::NOT_COVERED)?;
         let request = WriterRequestId(self.next_revision().0);
-        let base = span.base.id;
-        let replay = match span.log {
-            SpanLog::Until(end) if end.clock().blocks > span.base.clock().blocks => Some(Replay {
-                request,
-                source: source.id,
-                base,
-                end: end.id,
-                second,
-                least_size: 0,
-            }),
-            _ => None,
-        };
-        Ok((base, replay))
+        let replay = Replay { request, source: source.id, base, end, second, least_size: 0 };
+        Ok((base, (base != end).then_some(replay)))
+    }
+
+    /// Holds the log for a new clone. That gets copies of the pages unless all writers of its source are known to honour a hold.
+    pub(super) fn hold_for_clone(&mut self, clone: VolumeId, replay: Replay) -> Option<Event> {
+        let source =
+            self.volumes.get_mut(&replay.source).filter(|_| self.level >= FeatureLevel::HOLDS)?;
+        let can_share = source.writer_level.is_some() && source.sharers.len() <= 1;
+        source.add_hold(
+            replay.moment(),
+            if can_share { Holder::Clone(clone) } else { Holder::Replay(clone) },
+        );
+        Some(Event::VolumeChanged(source.clone()))
     }
 
     /// Changes all volumes or none.
@@ -48,9 +49,10 @@ impl State {
         &mut self,
         targets: Vec<(VolumeId, Epoch, Past)>,
         now: u64,
+        keeps_size: bool,
     ) -> Result<Change, Refusal> {
         requests::check_members(&Vec::from_iter(targets.iter().map(|(id, ..)| *id)))?;
-        let rewound = targets.into_iter().map(|target| self.rewound(target, now));
+        let rewound = targets.into_iter().map(|target| self.rewound(target, now, keeps_size));
         let rewound = rewound.collect::<Result<Vec<_>, _>>()?;
         rewound.iter().for_each(|it| _ = self.volumes.insert(it.id, it.clone()));
         let request = WriterRequestId(self.next_revision().0);
@@ -62,6 +64,7 @@ impl State {
         &mut self,
         (id, epoch, past): (VolumeId, Epoch, Past),
         now: u64,
+        keeps_size: bool,
     ) -> Result<Volume, Refusal> {
         let mut volume = self.volume_of_epoch(id, epoch)?.clone();
         let past = volume.undoing_point(past).map_or(past, Past::Snapshot);
@@ -70,14 +73,22 @@ impl State {
             Some(Replay { request, .. }) => {
                 requests::add_answer(&mut volume, request, Some(REPLACED.to_owned()));
             }
-            None => volume.keep_present(now)?,
+            None => volume.keep_present(now, recorded_until(self.level, now.saturating_sub(1)))?,
         }
         let (base, replay) = match past {
             Past::Second(second) => self.plan_replay(&volume, second)?,
             Past::Snapshot(snapshot) => (snapshot, None),
         };
+        let least_size = volume.last_point().filter(|_| keeps_size).map_or(0, |it| it.size);
         volume.go_back(base, self.floor)?;
-        volume.feed = replay.map(Feed::Replaying);
+        volume.size = volume.size.max(least_size);
+        volume.feed = replay.map(|it| Feed::Replaying(Replay { least_size, ..it }));
+        if let Some(replay) = replay.filter(|_| self.level >= FeatureLevel::HOLDS) {
+            volume.release_holds(|it| it.holder == Holder::Replay(id));
+            volume.add_hold(replay.moment(), Holder::Replay(id));
+            // A repair that is running would forward other versions of the pages that the map is about to get.
+            volume.compaction.running = None;
+        }
         if replay.is_none() {
             volume.end_rewind(now)?;
             requests::add_answer(&mut volume, WriterRequestId(self.next_revision().0), None);
@@ -126,10 +137,12 @@ impl State {
         Change::done(events)
     }
 
-    /// The points that replays need.
+    /// The points that replays and holds need.
     pub(super) fn replayed_points(&self) -> BTreeSet<(VolumeId, SnapshotId)> {
         let replays = self.volumes.values().filter_map(Volume::replay);
-        replays.flat_map(|it| [(it.source, it.base), (it.source, it.end)]).collect()
+        let held =
+            self.volumes.values().flat_map(|it| it.held_points().into_iter().map(|id| (it.id, id)));
+        replays.flat_map(|it| [(it.source, it.base), (it.source, it.end)]).chain(held).collect()
     }
 }
 
@@ -143,7 +156,7 @@ impl Volume {
     }
 
     /// Takes the point before a rewind.
-    fn keep_present(&mut self, now: u64) -> Result<(), Refusal> {
+    fn keep_present(&mut self, now: u64, recorded_until: u64) -> Result<(), Refusal> {
         let &History { series, counted_at, .. } =
             self.active_history().ok_or(Refusal::NO_HISTORY)?;
         if let Some(owner) = self.user() {
@@ -163,7 +176,7 @@ impl Volume {
             former.second.max(now.saturating_sub(1))
         };
         self.head.iter_mut().for_each(|head| head.clock = Some(Clock { series, second, ..former }));
-        self.add_point(self.size).map(drop)
+        self.add_point(self.size, recorded_until).map(drop)
     }
 
     fn go_back(&mut self, snapshot: SnapshotId, floor: Option<Floor>) -> Result<(), Refusal> {
@@ -184,6 +197,6 @@ impl Volume {
         let second = now.max(before.second.saturating_add(1));
         self.renew_last_point(Some(second));
         self.head.iter_mut().for_each(|head| head.clock = Some(Clock { second, ..before }));
-        self.add_point(self.size).map(drop)
+        self.add_point(self.size, 0).map(drop)
     }
 }

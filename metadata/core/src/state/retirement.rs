@@ -23,7 +23,7 @@ impl State {
         if let Some(lock) = &volume.lock {
             return Err(in_use(volume, lock));
         }
-        if volume.snapshots.iter().any(|snapshot| snapshot.is_protected) {
+        if volume.listed_snapshots().any(|snapshot| snapshot.is_protected) {
             return Err(Refusal::PROTECTED);
         }
         let name = volume.name.clone();
@@ -39,6 +39,9 @@ impl State {
         volume: VolumeId,
         id: SnapshotId,
     ) -> Result<Change, Refusal> {
+        if let Some(deleted) = self.delete_kept_second(volume, id) {
+            return deleted;
+        }
         let volume = self.volume_mut(volume)?;
         let snapshot = volume.snapshot(id)?;
         if snapshot.is_retired {
@@ -60,8 +63,10 @@ impl State {
 
     /// Deletes what is retired and not needed any more. Each deletion may release a parent.
     pub(super) fn drop_retired(&mut self, events: &mut Vec<Event>) {
+        self.drop_unused_holds(events);
         while let Some(Ok(change)) = self.drop_next_retired() {
             events.extend(change.events.unwrap_or_default());
+            self.drop_unused_holds(events);
         }
         if self.level >= FeatureLevel::OWNERS {
             self.drop_retired_in_trash(events);
@@ -73,7 +78,10 @@ impl State {
         let cloned = Volume::parents_of(self.trash.values());
         for (id, volume) in &mut self.trash {
             let before = volume.snapshots.len();
-            volume.snapshots.retain(|it| !it.is_retired || cloned.contains(&(*id, it.id)));
+            let held = volume.held_points();
+            volume.snapshots.retain(|it| {
+                !it.is_retired || cloned.contains(&(*id, it.id)) || held.contains(&it.id)
+            });
             if volume.snapshots.len() < before {
                 volume.mark_unclean();
                 events.push(Event::VolumeChanged(volume.clone()));
@@ -86,7 +94,7 @@ impl State {
             |it: &&Volume| it.retired.is_some() || it.snapshots.iter().any(|it| it.is_retired);
         let mut retired = self.volumes.values().filter(is_retired).peekable();
         retired.peek()?;
-        let cloned = &Volume::parents_of(self.volumes.values()) | &self.replayed_points();
+        let (cloned, held) = (Volume::parents_of(self.volumes.values()), self.replayed_points());
         // A clone in the trash keeps a snapshot, but not its volume: that can follow it there.
         let trashed = Volume::parents_of(self.trash.values());
         for volume in retired {
@@ -94,13 +102,19 @@ impl State {
             let is_needed = |it: &Snapshot| {
                 it.is_protected || !it.readers.is_empty() || cloned.contains(&(id, it.id))
             };
-            let goes =
-                |it: &&Snapshot| it.is_retired && !is_needed(it) && !trashed.contains(&(id, it.id));
+            let is_kept =
+                |it: &Snapshot| trashed.contains(&(id, it.id)) || held.contains(&(id, it.id));
+            let goes = |it: &&Snapshot| it.is_retired && !is_needed(it) && !is_kept(it);
+            // The source of a clone is needed as its parent, and kept seconds go to the trash with their volume.
+            let is_read = volume.holds().iter().any(|it| it.reader().is_some())
+                || volume.replay().is_some_and(|it| it.source == id)
+                || volume.kept_seconds().any(|(it, _)| it.is_protected);
             if let Some(snapshot) = volume.snapshots.iter().find(goes) {
                 return Some(self.delete_snapshot(id, snapshot.id, false));
             }
             if let Some(Retired { at_ms, kept, .. }) = &volume.retired
                 && volume.lock.is_none()
+                && !is_read
                 && !volume
                     .snapshots
                     .iter()

@@ -100,6 +100,7 @@ fn release_session(volume: &mut Volume, session: SessionId) -> bool {
         requests::fail_all(volume);
     }
     let mut read = volume.sharers.remove(&session).is_some();
+    read |= volume.release_holds(|it| it.reader() == Some(&session));
     for snapshot in &mut volume.snapshots {
         snapshot.new_readers.remove(&session);
         read |= snapshot.readers.remove(&session);

@@ -5,7 +5,7 @@
 
 use torus_blockstore::{BlockIndex, Epoch, VolumeId};
 
-use super::validation::{check_new_snapshot, check_size};
+use super::validation::{check_new_snapshot, check_size, recorded_until};
 use super::{Change, State, clones, requests};
 use crate::model::{
     Event, FeatureLevel, Head, LogPosition, Outcome, Refusal, SessionId, Snapshot, SnapshotId,
@@ -52,9 +52,11 @@ impl State {
         is_protected: bool,
     ) -> Result<Change, Refusal> {
         let volume = self.volume_mut(volume)?;
-        let found = volume.snapshots.iter_mut().find(|kept| kept.id == snapshot);
-        let found = found.ok_or_else(|| Refusal::NoSuchSnapshot { volume: volume.name.clone() })?;
-        found.is_protected = is_protected;
+        let missing = Refusal::NoSuchSnapshot { volume: volume.name.clone() };
+        match volume.snapshots.iter_mut().find(|kept| kept.id == snapshot) {
+            Some(found) => found.is_protected = is_protected,
+            None => volume.kept_second_mut(snapshot).ok_or(missing)?.is_protected = is_protected,
+        }
         Change::done(vec![Event::VolumeChanged(volume.clone())])
     }
 
@@ -112,6 +114,9 @@ impl State {
         snapshot: SnapshotId,
         force: bool,
     ) -> Result<Change, Refusal> {
+        if let Some(deleted) = self.delete_kept_second(id, snapshot) {
+            return deleted;
+        }
         let volume = self.volume(id)?;
         let found = volume.snapshot(snapshot)?;
         self.check_deletable(volume, found)?;
@@ -209,7 +214,8 @@ pub(super) fn add_snapshot(
     let id = if name.starts_with(Snapshot::POINT) {
         volume.check_point()?;
         requests::answer(volume, request)?;
-        volume.add_point(size)?
+        // The daemon has put its time there.
+        volume.add_point(size, recorded_until(level, created_ms / 1000))?
     } else {
         requests::answer(volume, request)?;
         let owner = volume.take_claim(&name);

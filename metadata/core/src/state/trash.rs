@@ -25,6 +25,7 @@ impl State {
     ) -> Result<Change, Refusal> {
         let mut volume = self.remove_volume(id, force)?;
         volume.snapshots.iter_mut().for_each(|snapshot| snapshot.readers.clear());
+        volume.release_holds(|it| it.reader().is_some());
         volume.sharers.clear();
         if let Some(retired) = volume.retired.take() {
             volume.name = retired.name;

@@ -52,7 +52,7 @@ pub(super) fn check_new_snapshot(
         Some(NameError::Length) => Err(Refusal::SNAPSHOT_NAME_LENGTH),
         Some(NameError::Start) => Err(Refusal::SNAPSHOT_NAME_START),
         Some(NameError::Character) => Err(Refusal::SNAPSHOT_NAME_CHARACTER),
-        None if volume.snapshots.iter().any(|snapshot| snapshot.name == name) => {
+        None if volume.listed_snapshots().any(|snapshot| snapshot.name == name) => {
             let volume = volume.name.clone();
             let snapshot = name.to_owned();
             Err(Refusal::SnapshotExists { volume, snapshot })
@@ -66,4 +66,9 @@ pub(super) fn check_new_snapshot(
 
 pub(super) fn in_use(volume: &Volume, lock: &Lock) -> Refusal {
     Refusal::InUse { name: volume.name.clone(), owner: lock.owner.clone() }
+}
+
+/// The last second that no new point may hide. Older members have no such rule.
+pub(super) fn recorded_until(level: FeatureLevel, now: u64) -> u64 {
+    if level >= FeatureLevel::HOLDS { now } else { 0 }
 }

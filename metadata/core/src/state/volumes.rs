@@ -70,6 +70,7 @@ impl State {
         {
             events = self.retire_snapshot(parent, snapshot)?.events.unwrap_or_default();
         }
+        events.extend(volume.replay().and_then(|it| self.hold_for_clone(volume.id, it)));
         self.insert_volume(volume, events)
     }
 
@@ -143,8 +144,15 @@ impl State {
         for snapshot in &volume.snapshots {
             self.check_deletable(volume, snapshot)?;
         }
+        if volume.kept_seconds().any(|(it, _)| it.is_protected) {
+            return Err(Refusal::PROTECTED);
+        }
         if !force {
             // Report readers first, because that is the stronger reason against --force.
+            if let Some(hold) = volume.holds().iter().find(|it| it.reader().is_some()) {
+                let (volume, snapshot) = (volume.name.clone(), hold.moment.second.to_string());
+                return Err(Refusal::SnapshotInUse { volume, snapshot });
+            }
             volume.snapshots.iter().try_for_each(|snapshot| volume.check_unread(snapshot))?;
             let snapshots = volume.listed_snapshots().count() as u64;
             if snapshots > 0 {

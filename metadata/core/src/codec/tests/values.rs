@@ -225,6 +225,11 @@ prop_compose! {
                 period_ms: size, log_from: Some(last_snapshot_id), ..History::default()
             })),
             snapshot_bytes: Some(size),
+            writer_level: Some(crate::FeatureLevel::OWN),
+            holds: Some(vec![crate::Hold {
+                moment: crate::Moment { base: last_snapshot_id, end: last_snapshot_id, second: size },
+                holder: crate::Holder::Clone(id),
+            }]),
             lost_client: Some(Box::new(crate::LostClient { owner: name.clone(), cause: crate::Disconnect::Revoked })),
             retired: Some(crate::model::Retired { name: name.clone(), at_ms: size, kept: [last_snapshot_id].into() }),
             tenancy: Some(crate::model::Tenancy {

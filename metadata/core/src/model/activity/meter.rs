@@ -8,6 +8,8 @@ use parking_lot::{Mutex, MutexGuard};
 use torus_blockstore::VolumeId;
 
 use super::{Operation, Reading, Report};
+use crate::clock::now_ms;
+use crate::cluster_time;
 
 static IS_OFF: AtomicBool = AtomicBool::new(false);
 
@@ -100,7 +102,12 @@ impl Meter {
 
     pub fn report(&self, volume: VolumeId) -> Report {
         let open_ms = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
-        Report::Volume(volume, Box::new(Reading { open_ms, ..self.lock().clone() }))
+        let clock_ahead_seconds =
+            now_ms().checked_signed_diff(cluster_time::now_ms()).unwrap_or(0) / 1000;
+        Report::Volume(
+            volume,
+            Box::new(Reading { open_ms, clock_ahead_seconds, ..self.lock().clone() }),
+        )
     }
 }
 

@@ -16,6 +16,10 @@ pub struct HealthReports {
     pub paths: Vec<(PeerId, Path)>,
     #[n(1)]
     pub complaints: Vec<LastingComplaint>,
+    /// The volumes whose clients have a wrong date, with the seconds by which that is ahead.
+    #[n(2)]
+    #[cbor(default)]
+    pub wrong_clocks: Vec<(VolumeId, i64)>,
 }
 
 /// The path to the host of a peer.
@@ -94,6 +98,10 @@ impl Activity {
                     Some(LastingComplaint { volume, peer, complaint, lasting_ms })
                 };
                 symptoms.complaints.extend(opening.last.complaints.iter().filter_map(lasting));
+                let ahead = opening.last.clock_ahead_seconds;
+                symptoms
+                    .wrong_clocks
+                    .extend((ahead.unsigned_abs() > 60).then_some((volume, ahead)));
             }
         }
         symptoms

@@ -57,6 +57,8 @@ impl Reason {
             | Refusal::HOME_OLD_CLIENT
             | Refusal::HOME_UNUSABLE
             | Refusal::HISTORY_OLD_CLIENT
+            | Refusal::HOLDS_OLD_CLIENT
+            | Refusal::READER_LIMIT
             | Refusal::NO_HISTORY
             | Refusal::NOT_COVERED
             | Refusal::REPLAYING
@@ -177,4 +179,9 @@ reasons! {
     68 POINT "the change" "the snapshot belongs to the history of the volume"
     69 REWIND_LIMIT "the rewind" "the history has too many rewinds; shorten it, or clone the volume"
     70 LOGIN "the login" "there is none with this ID, or it has ended; see 'torusctl credentials logins'"
+    71 HISTORY_OFF "the setting" "the volume has no history; add a period, like --history 24h"
+    72 HISTORY_MIN "the history" "its minimum must not be longer than its period; see --history-min"
+    73 HOLDS_OLD_CLIENT "the request" "the volume is open in a program that is too old for it; \
+                                       upgrade that program, or restart it if you have"
+    74 READER_LIMIT "the request" "256 seconds of the volume are open already"
 }

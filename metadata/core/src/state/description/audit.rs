@@ -8,8 +8,8 @@ use torus_blockstore::{Epoch, PeerId, Size, VolumeId};
 use uuid::Uuid;
 
 use crate::model::{
-    ClusterSetting, Healing, LoginId, Past, Provision, RecordEdit, Ring, Snapshot, SnapshotId,
-    Task, VolumeDefaults, VolumeSetting,
+    ClusterSetting, Healing, LoginId, Moment, Past, Provision, RecordEdit, Ring, Snapshot,
+    SnapshotId, Task, VolumeDefaults, VolumeSetting,
 };
 use crate::state::State;
 
@@ -32,7 +32,11 @@ impl AuditContext<'_> {
     }
 
     pub(super) fn snapshot(&self, volume: &VolumeId, id: SnapshotId) -> String {
-        let found = self.state.volumes.get(volume).and_then(|volume| volume.snapshot(id).ok());
+        let found = self
+            .state
+            .volumes
+            .get(volume)
+            .and_then(|it| it.listed_snapshots().find(|it| it.id == id));
         let snapshot = found.map_or_else(|| id.to_string(), |found| found.name.clone());
         format!("{}@{snapshot}", self.volume(volume))
     }
@@ -90,6 +94,12 @@ impl AuditContext<'_> {
                 format!("rewind volume {} to {}", self.volume(volume), utc(*second))
             }
             Past::Snapshot(id) => format!("restore snapshot {}", self.snapshot(volume, *id)),
+        }))
+    }
+
+    pub(super) fn kept_moments(&self, name: &str, all: &[(VolumeId, Moment, u64)]) -> String {
+        list(all.iter().map(|(volume, moment, _)| {
+            format!("create snapshot {}@{name} as of {}", self.volume(volume), utc(moment.second))
         }))
     }
 

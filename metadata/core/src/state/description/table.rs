@@ -10,8 +10,8 @@ use super::Action::{
     ReadSnapshot, Relock, RestoreSnapshot, Trash, UnprotectSnapshot, UseContent,
 };
 use super::Sender::{
-    BackupJob, Controller, Creator, Everybody, Holder, LoginOwner, QuotaHolder, Reader, Requester,
-    SessionOwner, SnapshotTaker, Writer,
+    BackupJob, Controller, Creator, Everybody, Holder, LoginOwner, PointTaker, QuotaHolder, Reader,
+    Requester, SessionOwner, SnapshotTaker, Writer,
 };
 use super::audit::{effective, receiver_change};
 use super::{Description, Sender, bootstrap, cluster, volume, volumes};
@@ -180,7 +180,7 @@ impl Command {
             // Requests to writers.
             Self::AskWriters { volumes: ids, task } => {
                 let sender = match task {
-                    Task::Snapshot { .. } => SnapshotTaker,
+                    Task::Snapshot { name, .. } => taker_of(name),
                     Task::Flatten | Task::Resize { discard: false, .. } => VOLUME_OPERATOR,
                     Task::Resize { discard: true, .. } => VOLUME_ADMIN,
                 };
@@ -197,7 +197,7 @@ impl Command {
             Self::CommitSnapshot { volume: id, name, request, .. } => volume(1, Writer, id, Commit)
                 .releases_if(name.starts_with(Snapshot::POINT))
                 .audit(|c| c.new_snapshot(id, name).filter(|_| request.is_none())),
-            Self::SnapshotClosed { volume: id, name, .. } => volume(5, SnapshotTaker, id, UseContent)
+            Self::SnapshotClosed { volume: id, name, .. } => volume(5, taker_of(name), id, UseContent)
                 .releases_if(name.starts_with(Snapshot::POINT))
                 .audit(|c| c.new_snapshot(id, name)),
             Self::PinSnapshot { volume: id, snapshot, .. } => {
@@ -259,12 +259,20 @@ impl Command {
             Self::ShortenHistory(id, _) | Self::EndReplay { volume: id, .. } => {
                 volume(10, DAEMON, id, Maintain).releases().unaudited()
             }
-            Self::Rewind { volumes: targets, .. } => {
-                volumes(10, VOLUME_ADMIN, targets.iter().map(|(id, ..)| id), Maintain).releases()
-                    .audit(|c| c.rewind(targets))
+            Self::Rewind { volumes: targets, keeps_size, .. } => {
+                volumes(keeps_size.map_or(10, |_| 11), VOLUME_ADMIN, targets.iter().map(|(id, ..)| id), Maintain)
+                    .releases().audit(|c| c.rewind(targets))
             }
+            Self::HoldMoment(id, ..) => volume(11, Reader, id, Annotate).unaudited(),
+            Self::KeepMoments(name, all) => volumes(11, SnapshotTaker, all.iter().map(|(id, ..)| id), Annotate)
+                .audit(|c| c.kept_moments(name, all)),
         }
     }
+}
+
+/// Only a point shows the newest seconds of a history.
+fn taker_of(snapshot: &str) -> Sender {
+    if snapshot.starts_with(Snapshot::POINT) { PointTaker } else { SnapshotTaker }
 }
 
 fn delete_volume(level: u32, id: &VolumeId) -> Description<'_> {
@@ -285,7 +293,7 @@ fn moves_blocks(setting: &VolumeSetting) -> bool {
     match setting {
         Class(_) | ColdClass(_) | Copies(_) | ColdCode(_) | Home(_) => true,
         Iops(_) | BytesPerSecond(_) | BurstMs(_) | Label(..) | Compress(_) | ColdAfterMs(_)
-        | HistoryMs(_) => false,
+        | HistoryMs(_) | HistoryMinMs(_) | HistoryBudget(_) => false,
     }
 }
 

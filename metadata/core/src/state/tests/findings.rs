@@ -79,7 +79,11 @@ fn serve(state: &mut State, owner: &str, origin: SessionOrigin) -> SessionId {
     apply(state, open).unwrap();
     let (session, former) = (SessionId(state.revision.0), Some(state.volumes[&VOLUME].epoch));
     let writer = Some(WriterId(7));
-    apply(state, Command::LockPlacedVolume { volume: VOLUME, session, writer, former }).unwrap();
+    apply(
+        state,
+        Command::LockPlacedVolume { volume: VOLUME, session, writer, former, level: None },
+    )
+    .unwrap();
     session
 }
 

@@ -1,5 +1,7 @@
 //! The points of a history, what they cover, and clones and rewinds.
 
+mod holds;
+
 use std::ops::RangeInclusive;
 
 use torus_blockstore::{Epoch, VolumeId};
@@ -28,9 +30,7 @@ impl Writer {
         let mut it = Self { state, inode: 1 };
         it.set(24 * HOUR_MS).unwrap();
         assert!(it.apply(parse("lock 1 3")).is_err(), "an older writer would delete the log");
-        let session = SessionId(3);
-        it.apply(Command::LockPlacedVolume { volume: ID, session, writer: None, former: None })
-            .unwrap();
+        it.lock(Some(FeatureLevel::OWN)).unwrap();
         it.apply(parse("reserve 1 1 999")).unwrap();
         it
     }
@@ -40,6 +40,17 @@ impl Writer {
         let mut it = Self::new();
         seconds.iter().for_each(|second| it.point(*second).unwrap());
         it
+    }
+
+    fn lock(&mut self, level: Option<FeatureLevel>) -> Result<(), Refusal> {
+        let session = SessionId(3);
+        self.apply(Command::LockPlacedVolume {
+            volume: ID,
+            session,
+            writer: None,
+            former: None,
+            level,
+        })
     }
 
     fn apply(&mut self, command: Command) -> Result<(), Refusal> {
@@ -80,7 +91,7 @@ impl Writer {
 
     fn rewind(&mut self, second: u64, now: u64) -> Result<(), Refusal> {
         let volumes = vec![(ID, self.volume().epoch, Past::Second(second))];
-        self.apply(Command::Rewind { volumes, now })
+        self.apply(Command::Rewind { volumes, now, keeps_size: None })
     }
 
     fn end_replay(&mut self, volume: VolumeId, result: Result<u64, String>) {
@@ -188,7 +199,11 @@ fn a_rewind_can_be_undone_and_undoes_itself_if_it_fails() {
     let head = Head { clock: None, ..it.volume().head.clone().unwrap() };
     let name = "by-an-old-program".to_owned();
     it.apply(Command::SnapshotClosed { volume: ID, head, name, created_ms: 0 }).unwrap();
-    let late = Command::Rewind { volumes: vec![(ID, Epoch(0), Past::Second(100))], now: 300 };
+    let late = Command::Rewind {
+        volumes: vec![(ID, Epoch(0), Past::Second(100))],
+        now: 300,
+        keeps_size: None,
+    };
     assert!(matches!(it.apply(late), Err(Refusal::StaleEpoch { .. })));
     it.rewind(101, 300).unwrap();
     it.end_replay(ID, Ok(4096));

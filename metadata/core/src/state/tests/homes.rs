@@ -20,7 +20,7 @@ fn command(state: &State, line: &str) -> Command {
         ["home", host] => set(VolumeSetting::Home(HomePolicy::Host(host.to_owned()))),
         ["copies", copies] => set(VolumeSetting::Copies(copies.parse().ok())),
         ["old-lock"] => Command::LockAnyVolume { volume, session, writer, former },
-        ["new-lock"] => Command::LockPlacedVolume { volume, session, writer, former },
+        ["new-lock"] => Command::LockPlacedVolume { volume, session, writer, former, level: None },
         ["runs-on", host] => {
             Command::ReportSite(ID, Epoch(1), WriterSite { host: Some(host.to_owned()) })
         }
@@ -158,6 +158,20 @@ fn daemons_that_restart_together_rename_their_home() {
         state.apply(command(&state, line)).0.unwrap();
     }
     assert_eq!(state.volumes[&ID].home_host(), Some("x"));
+}
+
+#[test]
+fn a_disk_that_moves_to_another_machine_takes_no_home_along() {
+    let mut state = State { level: FeatureLevel::HOLDS, ..four_peers() };
+    for (peer, machine) in [(2, "second"), (3, "second"), (4, "third")] {
+        let site = Site { machine: machine.to_owned(), ..Site::default() };
+        state.peers.get_mut(&fixtures::peer_id(peer)).unwrap().site = Some(site);
+    }
+    // Peer 4 is absent.
+    for line in ["hosts abcc", "home c", "hosts abbc"] {
+        state.apply(command(&state, line)).0.unwrap();
+    }
+    assert_eq!(state.volumes[&ID].home_host(), Some("c"));
 }
 
 #[test]

@@ -125,7 +125,7 @@ fn each_change_of_a_user_is_recorded_each_time() {
         UnlockVolume ReserveINodes CommitWindow CommitHead RejectRequest WantPage
         LockFedVolume WantLock TakeStep ShareVolume MarkComplete LockAnyVolume
         PinAnySnapshot RaiseFormat ReportStall ReportCutLog CoolNow LockPlacedVolume
-        ReportSite
+        ReportSite HoldMoment
     "#]]
     .assert_eq(&routine.chunks(6).map(|line| line.join(" ") + "\n").collect::<String>());
 }

@@ -17,6 +17,7 @@ pub(super) fn findings(number: u64) -> Findings {
     let ranges = vec![LostRange { span: 1..number, bytes: 2, backups }];
     let parts = vec![LostPart { snapshot: Some(SnapshotId(3)), ranges, is_map_lost: true }];
     Findings {
+        lost_seconds: Some(vec![3..=7]),
         census: Census {
             revision: Revision(4),
             ring: RingVersion(5),

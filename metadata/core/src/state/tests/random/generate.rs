@@ -16,7 +16,7 @@ use crate::model::{
     TokenId, Transaction, Volume, VolumeDefaults, VolumeEdit, VolumeFormat, VolumeSetting, Window,
     WriterId, WriterRequestId, WriterSite,
 };
-use crate::model::{CredentialsId, Faults, SessionOrigin};
+use crate::model::{CredentialsId, Faults, FeatureLevel, Moment, SessionOrigin};
 use crate::state::State;
 
 /// The objects and the random values for one command.
@@ -33,7 +33,10 @@ impl<'a> Generator<'a> {
             CommandKind::EndReplay => volume.replay().is_some(),
             CommandKind::CutLog => volume.is_end_in_doubt(),
             CommandKind::RecordFindings => volume.end_of_windows().is_some(),
-            CommandKind::Rewind | CommandKind::Provision => volume.points().count() > 1,
+            CommandKind::Rewind
+            | CommandKind::Provision
+            | CommandKind::HoldMoment
+            | CommandKind::KeepMoments => volume.points().count() > 1,
             CommandKind::CommitHead | CommandKind::CommitSnapshot => volume.lock.is_some(),
             CommandKind::RejectRequest | CommandKind::TakeStep => !volume.requests.is_empty(),
             CommandKind::AskWriters | CommandKind::AskSeveralWriters => volume.lock.is_some(),
@@ -157,7 +160,9 @@ impl<'a> Generator<'a> {
             K::LockVolume => C::LockVolume { volume, session, writer, former },
             K::LockFedVolume => C::LockFedVolume { volume, session, writer, former },
             K::LockAnyVolume => C::LockAnyVolume { volume, session, writer, former },
-            K::LockPlacedVolume => C::LockPlacedVolume { volume, session, writer, former },
+            K::LockPlacedVolume => {
+                C::LockPlacedVolume { volume, session, writer, former, level: self.maybe(FeatureLevel::OWN) }
+            }
             K::RelockVolume => C::RelockVolume { volume, session, epoch },
             K::UnlockVolume => {
                 C::UnlockVolume { volume, epoch, swept_snapshots: self.maybe(self.volume.snapshots.len() as u64) }
@@ -217,8 +222,10 @@ impl<'a> Generator<'a> {
             }
             K::Rewind => {
                 let all = [Past::Second(self.second()), Past::Snapshot(snapshot)];
-                C::Rewind { volumes: vec![(volume, epoch, self.one_of(all))], now }
+                C::Rewind { volumes: vec![(volume, epoch, self.one_of(all))], now, keeps_size: self.maybe(true) }
             }
+            K::HoldMoment => C::HoldMoment(volume, self.moment(), session),
+            K::KeepMoments => C::KeepMoments(name, vec![(volume, self.moment(), size)]),
             K::EndReplay => C::EndReplay { volume, epoch, result: self.one_of([Ok(size), Err(name)]), now },
         }
     }
@@ -265,6 +272,12 @@ impl<'a> Generator<'a> {
     fn second(&mut self) -> u64 {
         let point = self.volume.points().choose(self.random);
         point.map_or(0, |point| point.clock().second) + self.below(3)
+    }
+
+    fn moment(&mut self) -> Moment {
+        let second = self.second();
+        let any = Moment { base: self.snapshot(), end: self.snapshot(), second };
+        self.volume.moment_at(second).filter(|_| !self.one_in(5)).unwrap_or(any)
     }
 
     fn group(&mut self) -> Vec<VolumeId> {
@@ -344,6 +357,7 @@ impl<'a> Generator<'a> {
             VolumeSetting::ColdCode(self.maybe("2+1".parse().unwrap())),
             VolumeSetting::Home(HomePolicy::Follow),
             VolumeSetting::HistoryMs(self.one_of([0, 10_000, 3_600_000, 3_600_000])),
+            VolumeSetting::HistoryMinMs(self.one_of([0, 0, 0, 10_000])),
         ];
         all.into_iter().filter(|_| self.one_in(4)).collect()
     }
