@@ -191,6 +191,7 @@ pub fn is_transient(error: &OpenError) -> bool {
         OpenError::Metadata(MetadataError::Forbidden { .. })
         | OpenError::NoSuchVolume { .. }
         | OpenError::NoSuchSnapshot { .. }
+        | OpenError::NotCovered { .. }
         | OpenError::Key { .. }
         | OpenError::Outdated { .. }
         | OpenError::Journal { .. }

@@ -29,7 +29,11 @@ impl Devices {
             None => before.name,
         };
         let device = match self.open_by(&opener, &current_name).await {
-            Err(OpenError::NoSuchVolume { .. } | OpenError::NoSuchSnapshot { .. }) => {
+            Err(
+                OpenError::NoSuchVolume { .. }
+                | OpenError::NoSuchSnapshot { .. }
+                | OpenError::NotCovered { .. },
+            ) => {
                 return Err(outdated());
             }
             result => result?,

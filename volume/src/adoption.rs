@@ -102,7 +102,10 @@ impl Adoption {
             return Some(Need::Runs(page));
         }
         for number in self.sources.split_off(self.sources.len().saturating_sub(RETIRED)) {
-            if map.table.get(number).is_some_and(|entry| self.moves.sources.contains(entry.block)) {
+            // A repaired block stays a part of the log that a history keeps.
+            if map.table.get(number).is_some_and(|entry| self.moves.sources.contains(entry.block))
+                && !map.table.is_kept(number)
+            {
                 map.table.retire(number);
             }
         }

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use torus_base::until_ok;
 use torus_blockstore::{
@@ -30,6 +31,7 @@ use crate::groups::Groups;
 use crate::headers::HeaderCache;
 use crate::key::VolumeKey;
 use crate::log::{BlockContent, Identity, Witness};
+use crate::map::Map;
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
 use crate::{Error, Options, PageCache};
 
@@ -163,6 +165,21 @@ impl Cluster {
     pub(crate) async fn load(self, place: ObjectRef) -> Result<Bytes, LoadError> {
         let inodes = self.inodes();
         self.until_loaded(|| inodes.object(place)).await
+    }
+
+    /// Reads what a map waits for.
+    pub(crate) async fn load_map(&self, map: &mut Map) -> Result<(), LoadError> {
+        loop {
+            let loads = map.take_loads();
+            if loads.is_empty() {
+                return Ok(());
+            }
+            let objects =
+                try_join_all(loads.iter().map(|(_, place)| self.clone().load(*place))).await?;
+            for ((name, place), bytes) in loads.into_iter().zip(objects) {
+                map.finish_load(name, &bytes).ok_or(LoadError::Format { inode: place.inode })?;
+            }
+        }
     }
 
     /// Retries while peers do not answer, and for a while if a block is not found, as it may be moving between two peers.

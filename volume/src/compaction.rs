@@ -6,6 +6,7 @@
 
 mod choice;
 mod lost;
+mod mend;
 mod repair;
 mod survey;
 
@@ -168,7 +169,8 @@ impl Compactor {
             targets_max: u64::MAX,
             wall_clock: options.wall_clock,
         };
-        if now.compaction.forwardings.iter().any(|it| !volume.compaction.forwardings.contains(it)) {
+        let is_new = |it| !volume.compaction.forwardings.contains(it);
+        if now.lineage != volume.lineage || now.compaction.forwardings.iter().any(is_new) {
             compactor.end(None).await?;
             return Err(Error::Refused(Refusal::Conflict));
         }

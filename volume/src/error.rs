@@ -91,6 +91,16 @@ pub enum OpenError {
          its snapshots"
     )]
     NoSuchSnapshot { volume: String, snapshot: String },
+    #[error(
+        "the history of volume {name:?} does not cover that time (@{second}); 'torusctl volume history {name}' \
+         shows what it covers"
+    )]
+    NotCovered { name: String, second: u64 },
+    #[error("cannot read the history")]
+    History(#[source] Error),
+    /// The newest seconds of a history need a new point.
+    #[error("cannot get the last writes to volume {name:?}: {why}")]
+    NoPoint { name: String, why: String },
     #[error("cannot decrypt volume {name:?}")]
     Key { name: String, source: io::Error },
     /// Another client has it open. The lock is freed at the latest when that client's session ends.
@@ -141,6 +151,13 @@ pub enum OpenError {
     /// The volume failed before its recovery was complete.
     #[error("cannot finish the recovery of the volume")]
     Recover(#[from] Error),
+}
+
+impl OpenError {
+    /// For an error of a reader that recovers nothing.
+    pub(crate) fn of_history(self) -> Self {
+        if let Self::Recover(error) = self { Self::History(error) } else { self }
+    }
 }
 
 fn list(peers: &[PeerId]) -> String {

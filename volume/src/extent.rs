@@ -9,9 +9,12 @@
 //! |      4 |    4 | block  | number in the volume's block table                 |
 //! |      8 |    4 | where  | the [`Position`] of the first page in the block    |
 
+use std::ops::Range;
+
 use torus_blockstore::BlockRef;
 
 use crate::position::Position;
+use crate::record::{Header, RecordExtent};
 
 /// Pages in a leaf: 4 MiB of the volume.
 pub(crate) const LEAF_PAGES: u64 = 1024;
@@ -107,6 +110,19 @@ impl StoredRun {
     /// Its pages, one by one.
     pub(crate) fn pages(self) -> impl Iterator<Item = Self> {
         (0..self.count).map(move |index| self.part(index, 1))
+    }
+}
+
+impl Header {
+    /// The extents of the record, each with its place if it has data.
+    pub(crate) fn runs(&self) -> impl Iterator<Item = (Range<u64>, Option<StoredRun>)> {
+        let block = self.place.block;
+        self.first().of_extents(&self.extents).map(
+            move |(RecordExtent { page, count, .. }, position)| {
+                let run = position.map(|position| StoredRun { page, count, block, position });
+                (page..page.saturating_add(count.into()), run)
+            },
+        )
     }
 }
 

@@ -68,7 +68,10 @@ pub use compaction::{Compactor, Fetch, Repair, Surveys, recover_forwardings};
 pub use error::{Error, OpenError};
 pub use extent::StoredRun;
 pub use groups::Groups;
-pub use history::{REPLAY_WORKER, Timeline, Traffic, replay, traffic};
+pub use history::{
+    REPLAY_WORKER, Timeline, Traffic, locate, open_second, open_snapshot, replay, size_at,
+    take_point, traffic,
+};
 pub use journal::{HolderId, JournalDirectory};
 pub use key::{KeyCost, VolumeKey, WrongKey, change_secret, new_key, protect, unprotect};
 pub use losses::Losses;
@@ -81,9 +84,9 @@ pub use read::Content;
 pub use record::{Envelope, PAGE, StoredPage};
 pub use recovery::{LogNeeds, awaited_for_end, log_needs};
 pub use request::Info;
-pub use restore::{restore, rewind};
+pub use restore::{restore, rewind, rewind_to_size};
 pub use session::share;
-pub use snapshot::{Change, changes, open_snapshot};
+pub use snapshot::{Change, changes};
 pub use sweep::sweep_closed;
 pub use transfer::{BlockLayout, Builder, StoredReader, page_ranges};
 pub use usage::{

@@ -32,30 +32,29 @@ impl Needs {
         Box::pin(async move {
             let inodes = INodeStore { pool: Arc::clone(&services.pool) };
             let mut needs = Self::default();
-            let mut read = BTreeSet::new();
+            let (mut read, kept) = (BTreeSet::new(), KeptLog::of(volume));
             // The head comes first, as its writer may soon free it.
             let head = volume.head.iter().map(|head| (head, true));
             let snapshots = volume.snapshots.iter().map(|it| (&it.head, it.keeps_data()));
             for (head, keeps_data) in head.chain(snapshots).collect::<Vec<_>>() {
                 let is_wanted = |part| keeps_data && read.insert(part);
                 let found = |block| _ = needs.blocks.insert(block);
-                let listed = inodes
-                    .all_blocks(head.inode_ref(), KeptLog::of(volume), is_wanted, found)
-                    .await;
+                let listed = inodes.all_blocks(head.inode_ref(), &kept, is_wanted, found).await;
                 needs.note(listed);
             }
             for (owner, forwarding) in forwardings(volume, ancestors) {
-                let followed = needs.follow(&inodes, owner, forwarding).await;
+                let followed = needs.follow(&inodes, &kept, owner, forwarding).await;
                 needs.note(followed);
             }
             needs
         })
     }
 
-    /// Replaces the sources of a forwarding with its targets.
+    /// Replaces the sources of a forwarding with its targets. Those in the kept log stay.
     async fn follow(
         &mut self,
         inodes: &INodeStore,
+        kept: &KeptLog,
         owner: VolumeId,
         it: Forwarding,
     ) -> Result<(), LoadError> {
@@ -64,7 +63,10 @@ impl Needs {
         }
         self.blocks.insert(manifest_block(owner, it.id));
         let sources = inodes.manifest(owner, it.id, it.length).await?.sources;
-        let moved = sources.iter().filter(|source| self.blocks.remove(*source)).count();
+        let is_moved = |it: &BlockRef| {
+            if kept.has(*it) { self.blocks.contains(*it) } else { self.blocks.remove(*it) }
+        };
+        let moved = sources.iter().filter(is_moved).count();
         let found = |block: BlockRef| {
             if moved > 0 || block.kind == BlockKind::INode {
                 self.blocks.insert(block);

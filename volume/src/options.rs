@@ -53,6 +53,8 @@ pub struct Options {
     pub aging: Aging,
     /// Returns the time in milliseconds since 1970. Checkpoints store it for display, and a history for its writes.
     pub wall_clock: fn() -> u64,
+    /// Returns the second that a text stands for in a name like `db@14:03:07`.
+    pub parse_time: fn(&str) -> Option<u64>,
     /// Decrypts the key of the encrypted volume with this name.
     pub unlock: fn(String, ProtectedKey) -> BoxFuture<'static, io::Result<VolumeKey>>,
     pub snapshot_hook: Option<Arc<dyn SnapshotHook>>,
@@ -141,6 +143,7 @@ impl Options {
             map_bytes_per_gib: 0,
             aging: Aging::default(),
             wall_clock,
+            parse_time: |_| None,
             unlock: |_, _| ready(Err(io::Error::other("this program has no keys"))).boxed(),
             snapshot_hook: None,
             buffer_bytes: 16 << 20,

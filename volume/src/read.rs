@@ -16,7 +16,7 @@ use torus_metadata_core::VolumeFormat;
 
 use self::filling::{is_to_come, wait_for_page};
 pub(crate) use self::remains::Remains;
-pub(crate) use self::whole::{read_whole, try_read_whole};
+pub(crate) use self::whole::read_whole;
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::key::VolumeKey;

@@ -279,6 +279,11 @@ pub(crate) fn resembles_record(bytes: &[u8], block: BlockRef, epoch: Epoch, offs
     fields.into_iter().filter(|matches| *matches).count() >= 3
 }
 
+/// How many bytes [`decode_header`] needs if a header starts with these.
+pub(crate) fn claimed_length(bytes: &[u8]) -> u32 {
+    bytes.get(..FIXED).map_or(1, |it| u32::from(u16_at(it, 6)).max(1)) * UNIT
+}
+
 /// Decodes the header at the start of `bytes`, which was read at `offset` of `block`. `bytes` may
 /// be longer than the header.
 pub(crate) fn decode_header(

@@ -12,8 +12,8 @@ use crate::open::{find, find_snapshot, lock, open};
 use crate::session::open_session;
 use crate::{OpenError, Options, Services};
 
-/// Attempts while other programs open and close a volume that is to be rewound.
-const RACES: usize = 16;
+/// Attempts while other programs open and close a volume that is to be rewound, or needs a point.
+pub(crate) const RACES: usize = 16;
 
 /// Restores a volume to one of its snapshots. The volume must not be open. If it has a history, that can be undone.
 ///
@@ -30,9 +30,8 @@ pub async fn restore(
         let found = find(&services, name).await?;
         let wanted = find_snapshot(&found, snapshot)?.id;
         if found.active_history().is_some() {
-            return rewind(&services, &[(found.id, Past::Snapshot(wanted))], &options)
-                .await
-                .map(drop);
+            let target = [(found.id, Past::Snapshot(wanted))];
+            return rewind_to_size(&services, &target, false, &options).await.map(drop);
         }
         open(services.clone(), name, options.clone()).await?.close().await?;
         let session = open_session(&services.meta, &options).await?;
@@ -64,7 +63,7 @@ async fn restore_locked(
     Ok(true)
 }
 
-/// Gives volumes with a history an earlier content. None of them may be in use. Returns the ID under which each gets its
+/// Gives volumes with a history an earlier content, and the size that they had then. None of them may be in use. Returns the ID under which each gets its
 /// [answer](Metadata::answers): at once, or when a peer has done its [`replay`](crate::replay).
 ///
 /// # Errors
@@ -72,6 +71,19 @@ async fn restore_locked(
 pub async fn rewind(
     services: &Services,
     volumes: &[(VolumeId, Past)],
+    options: &Options,
+) -> Result<WriterRequestId, OpenError> {
+    rewind_to_size(services, volumes, false, options).await
+}
+
+/// Like [`rewind`]. With `keeps_size`, a volume that has grown since stays as large as it is.
+///
+/// # Errors
+/// The same.
+pub async fn rewind_to_size(
+    services: &Services,
+    volumes: &[(VolumeId, Past)],
+    keeps_size: bool,
     options: &Options,
 ) -> Result<WriterRequestId, OpenError> {
     for _ in 0..RACES {
@@ -88,7 +100,8 @@ pub async fn rewind(
             tokio::time::sleep(Duration::from_millis(1000 - now_ms % 1000)).await;
         }
         let now = (options.wall_clock)() / 1000;
-        match services.meta.execute(Command::Rewind { volumes: closed, now }).await {
+        let keeps_size = keeps_size.then_some(true);
+        match services.meta.execute(Command::Rewind { volumes: closed, now, keeps_size }).await {
             Ok(applied) => match applied.outcome {
                 Outcome::Requested(request) => return Ok(request),
                 _ => return Err(MetadataError::Protocol { what: "the answer to Rewind" }.into()),
@@ -104,22 +117,23 @@ pub async fn rewind(
 }
 
 /// Recovers a volume whose last writer has not closed it.
-async fn close(
+pub(crate) async fn close(
     services: &Services,
     id: VolumeId,
     options: &Options,
 ) -> Result<Metadata, OpenError> {
-    let read = async || match services.meta.volume_by_id(id).await? {
-        Some((_, volume)) => Ok(volume),
-        None => Err(OpenError::NoSuchVolume { name: format!("with ID {id}") }),
-    };
-    let mut volume = read().await?;
+    let mut volume = reread(services, id).await?;
     if let Some(owner) = volume.user() {
         return Err(OpenError::InUse { name: volume.name.clone(), owner: owner.to_owned() });
     }
     if volume.closed_head().is_none() {
         open(services.clone(), &volume.name, options.clone()).await?.close().await?;
-        volume = read().await?;
+        volume = reread(services, id).await?;
     }
     Ok(volume)
+}
+
+pub(crate) async fn reread(services: &Services, id: VolumeId) -> Result<Metadata, OpenError> {
+    let found = services.meta.volume_by_id(id).await?.map(|(_, volume)| volume);
+    found.ok_or_else(|| OpenError::NoSuchVolume { name: format!("with ID {id}") })
 }

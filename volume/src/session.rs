@@ -9,8 +9,8 @@ use tokio::time::{Instant, timeout};
 use torus_base::until_ok;
 use torus_blockstore::{Epoch, VolumeId};
 use torus_metadata_core::{
-    Command, Error as MetadataError, FeatureLevel, MetadataService, Outcome, Queries, Refusal,
-    SessionId, SessionOrigin, SnapshotId,
+    Command, Error as MetadataError, FeatureLevel, MetadataService, Moment, Outcome, Queries,
+    Refusal, SessionId, SessionOrigin, SnapshotId,
 };
 
 use crate::{Error, Options, stall};
@@ -22,6 +22,8 @@ pub(crate) enum Held {
     Lock { volume: VolumeId, epoch: Epoch },
     /// A snapshot that must not be deleted while it is read.
     Pin { volume: VolumeId, snapshot: SnapshotId },
+    /// The same for a second of a history.
+    Moment { volume: VolumeId, moment: Moment },
     /// A registration as one of the clients that share a volume.
     Share { volume: VolumeId },
 }
@@ -129,7 +131,10 @@ async fn renew(
 ) -> Error {
     loop {
         tokio::time::sleep(options.session_ttl / 4).await;
-        let (Held::Lock { volume, .. } | Held::Pin { volume, .. } | Held::Share { volume }) = held;
+        let (Held::Lock { volume, .. }
+        | Held::Pin { volume, .. }
+        | Held::Moment { volume, .. }
+        | Held::Share { volume }) = held;
         let report = options.meter.as_ref().map(|meter| meter.report(volume));
         let end = Instant::now() + options.session_ttl;
         match meta.renew(Some(session), report).await {
@@ -166,32 +171,32 @@ async fn relock(
     options: &Options,
     held: Held,
 ) -> Result<SessionId, MetadataError> {
-    let open = open_session(meta, options);
-    let (session, command) = match held {
-        Held::Lock { volume, epoch } => {
-            let session = open.await?;
-            (session, Command::RelockVolume { volume, session, epoch })
-        }
-        Held::Pin { volume, snapshot } => {
-            let session = open.await?;
-            (session, pin_command(&**meta, volume, snapshot, session).await?)
-        }
-        // `share` opens the next session, as it has to close it.
-        Held::Share { .. } => return Err(Refusal::NoSuchSession.into()),
-    };
-    meta.execute(command).await?;
+    // `share` opens the next session, as it has to close it.
+    if matches!(held, Held::Share { .. }) {
+        return Err(Refusal::NoSuchSession.into());
+    }
+    let session = open_session(meta, options).await?;
+    meta.execute(held.command(&**meta, session).await?).await?;
     tracing::info!(?held, "took the lock again after the session had expired");
     Ok(session)
 }
 
-pub(crate) async fn pin_command(
-    meta: &dyn MetadataService,
-    volume: VolumeId,
-    snapshot: SnapshotId,
-    session: SessionId,
-) -> Result<Command, MetadataError> {
-    Ok(match meta.level().await? >= FeatureLevel::COMPACTION {
-        true => Command::PinAnySnapshot { volume, snapshot, session },
-        false => Command::PinSnapshot { volume, snapshot, session },
-    })
+impl Held {
+    /// The command that gives it to a session.
+    pub(crate) async fn command(
+        self,
+        meta: &dyn MetadataService,
+        session: SessionId,
+    ) -> Result<Command, MetadataError> {
+        Ok(match self {
+            Self::Lock { volume, epoch } => Command::RelockVolume { volume, session, epoch },
+            Self::Pin { volume, snapshot } => match meta.level().await? >= FeatureLevel::COMPACTION
+            {
+                true => Command::PinAnySnapshot { volume, snapshot, session },
+                false => Command::PinSnapshot { volume, snapshot, session },
+            },
+            Self::Moment { volume, moment } => Command::HoldMoment(volume, moment, session),
+            Self::Share { volume } => Command::ShareVolume { volume, session },
+        })
+    }
 }

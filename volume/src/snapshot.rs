@@ -1,10 +1,8 @@
 //! Snapshots that are open for reading. Any number of clients can read one at the same time.
 
-use std::sync::Arc;
-
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
-use torus_metadata_core::{Command, SessionId, Snapshot, Volume as Metadata};
+use torus_metadata_core::{Command, Followed, Head, SessionId, Snapshot, Volume as Metadata};
 
 use crate::checkpoint::LeafPlace;
 use crate::cluster::{Cluster, Services};
@@ -12,9 +10,9 @@ use crate::extent::{LEAF_PAGES, StoredRun};
 use crate::key::VolumeKey;
 use crate::log::WindowBlocks;
 use crate::map::Map;
-use crate::open::{QUEUE, cipher, find, find_snapshot};
+use crate::open::QUEUE;
 use crate::record::PAGE;
-use crate::session::{Held, Lease, keep, open_session, pin_command};
+use crate::session::{Held, Lease, keep, open_session};
 use crate::status::Status;
 use crate::writer::{Phase, Start, Writer};
 use crate::{Error, OpenError, Options, Volume};
@@ -28,23 +26,6 @@ pub enum Change {
     Zero,
 }
 
-/// Opens a snapshot of the volume `name`, read-only. The snapshot cannot be deleted while it is
-/// open.
-///
-/// # Errors
-/// [`OpenError::NoSuchSnapshot`], or an error if its map cannot be read.
-pub async fn open_snapshot(
-    services: Services,
-    name: &str,
-    snapshot: &str,
-    options: Options,
-) -> Result<Volume, OpenError> {
-    let volume = find(&services, name).await?;
-    let found = find_snapshot(&volume, snapshot)?;
-    let cipher = cipher(&volume, &options).await?;
-    open_found(&services, &volume, found, &options, cipher).await
-}
-
 /// Boxed, because an async function is compiled again in each crate that awaits it.
 #[inline(never)]
 pub(crate) fn open_found<'a>(
@@ -55,59 +36,96 @@ pub(crate) fn open_found<'a>(
     cipher: Option<VolumeKey>,
 ) -> BoxFuture<'a, Result<Volume, OpenError>> {
     Box::pin(async move {
-        let session = open_session(&services.meta, options).await?;
-        let result = pin_and_start(services, volume, found, options, session, cipher).await;
-        if result.is_err() {
-            // Unpins the snapshot now instead of when the session expires.
-            let _ = services.meta.execute(Command::CloseSession(session)).await;
-        }
-        result
+        let held = Held::Pin { volume: volume.id, snapshot: found.id };
+        let reader = Reader::open(services, (volume, found), held, options, cipher).await?;
+        Ok(reader.start(volume, found.size, found.created_ms, options))
     })
 }
 
-async fn pin_and_start(
-    services: &Services,
-    volume: &Metadata,
-    snapshot: &Snapshot,
-    options: &Options,
+/// The map of a snapshot, and the session that keeps what it needs.
+pub(crate) struct Reader {
+    pub(crate) cluster: Cluster,
+    pub(crate) map: Map,
+    head: Head,
+    services: Services,
     session: SessionId,
-    cipher: Option<VolumeKey>,
-) -> Result<Volume, OpenError> {
-    let id = volume.id;
-    let head = snapshot.head.clone();
-    services.meta.execute(pin_command(&*services.meta, id, snapshot.id, session).await?).await?;
-    let held = Held::Pin { volume: id, snapshot: snapshot.id };
-    let lost = keep(&services.meta, options, session, held, Lease::default());
-    let cluster = Cluster::of_snapshot(services, volume, snapshot, options, cipher);
-    let mut followed = services.view.follow(id).await?;
-    let root = cluster.inodes().root(&head).await?;
-    let map = Map::stored(id, volume.block_spec.clone(), head.volume, &root);
-    let status = Status::new(snapshot.size, Error::ReadOnly);
-    let start = Start {
-        map,
-        head,
-        is_map_ahead: false,
-        is_first_writer: false,
-        tail: None,
-        time: None,
-        journal: None,
-        window: WindowBlocks::default(),
-        inodes: Vec::new(),
-        status: status.clone(),
-        phase: Phase::ReadOnly,
-        metadata: volume.clone(),
-        groups: services.groups.clone(),
-    };
-    let (sender, requests) = mpsc::channel(QUEUE);
-    let task = Writer::new(cluster, options, start, lost);
-    let meta = Arc::clone(&services.meta);
-    tokio::spawn(async move {
-        let closer = task.serve(requests, &mut followed).await.map(|(_, closer)| closer);
-        // If this fails, the session expires. The caller may be gone.
-        let _ = meta.execute(Command::CloseSession(session)).await;
-        let _ = closer.map(|closer| closer.send(Ok(())));
-    });
-    Ok(Volume::new(volume, sender, status, Some(snapshot.created_ms)))
+    lost: BoxFuture<'static, Error>,
+    followed: Followed,
+}
+
+impl Reader {
+    pub(crate) async fn open(
+        services: &Services,
+        (volume, snapshot): (&Metadata, &Snapshot),
+        held: Held,
+        options: &Options,
+        cipher: Option<VolumeKey>,
+    ) -> Result<Self, OpenError> {
+        let session = open_session(&services.meta, options).await?;
+        let opened = async {
+            services.meta.execute(held.command(&*services.meta, session).await?).await?;
+            let lost = Box::pin(keep(&services.meta, options, session, held, Lease::default()));
+            let cluster = Cluster::of_snapshot(services, volume, snapshot, options, cipher);
+            let (followed, head) = (services.view.follow(volume.id).await?, snapshot.head.clone());
+            let map = Map::stored(
+                volume.id,
+                volume.block_spec.clone(),
+                head.volume,
+                &cluster.inodes().root(&head).await?,
+            );
+            Ok(Self { cluster, map, head, services: services.clone(), session, lost, followed })
+        };
+        let opened = opened.await;
+        if opened.is_err() {
+            close_session(services, session).await;
+        }
+        opened
+    }
+
+    pub(crate) async fn fail(self, error: OpenError) -> OpenError {
+        close_session(&self.services, self.session).await;
+        error
+    }
+
+    pub(crate) fn start(
+        self,
+        volume: &Metadata,
+        size: u64,
+        taken_ms: u64,
+        options: &Options,
+    ) -> Volume {
+        let Self { cluster, map, head, services, session, lost, mut followed } = self;
+        let status = Status::new(size, Error::ReadOnly);
+        let start = Start {
+            map,
+            head,
+            is_map_ahead: false,
+            is_first_writer: false,
+            tail: None,
+            time: None,
+            journal: None,
+            window: WindowBlocks::default(),
+            inodes: Vec::new(),
+            status: status.clone(),
+            phase: Phase::ReadOnly,
+            metadata: volume.clone(),
+            groups: services.groups.clone(),
+        };
+        let (sender, requests) = mpsc::channel(QUEUE);
+        let task = Writer::new(cluster, options, start, lost);
+        tokio::spawn(async move {
+            let closer = task.serve(requests, &mut followed).await.map(|(_, closer)| closer);
+            close_session(&services, session).await;
+            // The caller may be gone.
+            let _ = closer.map(|closer| closer.send(Ok(())));
+        });
+        Volume::new(volume, sender, status, Some(taken_ms))
+    }
+}
+
+/// Releases what a session holds now. If this fails, the session expires.
+async fn close_session(services: &Services, session: SessionId) {
+    let _ = services.meta.execute(Command::CloseSession(session)).await;
 }
 
 /// How a range changed from `base` to `now`: runs in bytes that add up to `length`, `None` for

@@ -1,5 +1,7 @@
 //! The order of blocks and snapshots in time. Pure.
 
+use std::ops::Range;
+
 use torus_blockstore::{BlockKind, BlockRef, INodeIndex, VolumeId};
 use torus_metadata_core::{Head, LogPosition, Snapshot, SnapshotId, Volume};
 
@@ -46,23 +48,27 @@ impl SnapshotPosition {
 
 /// The blocks that the history of a volume keeps, also if no map has a page in them. A table lists such a block with a
 /// count of zero. Outside of this range, that count means that nothing needs the block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeptLog {
     pub(crate) volume: VolumeId,
     pub(crate) from: Option<LogPosition>,
+    /// Earlier parts, which only the tables of snapshots list.
+    pub(crate) held: Vec<Range<LogPosition>>,
 }
 
 impl KeptLog {
     pub(crate) fn none(volume: VolumeId) -> Self {
-        Self { volume, from: None }
+        Self { volume, from: None, held: Vec::new() }
     }
 
     pub(crate) fn of(volume: &Volume) -> Self {
-        Self { volume: volume.id, from: volume.kept_log() }
+        Self { volume: volume.id, from: volume.kept_log(), held: volume.held_log() }
     }
 
     pub(crate) fn has(&self, block: BlockRef) -> bool {
-        self.from.is_some_and(|from| (from.inode, from.block) <= (block.inode, block.index))
+        let is_from = |it: LogPosition| (it.inode, it.block) <= (block.inode, block.index);
+        (self.from.is_some_and(is_from)
+            || self.held.iter().any(|it| is_from(it.start) && !is_from(it.end)))
             && (block.volume, block.kind, unmarked(block)) == (self.volume, BlockKind::Data, None)
     }
 }

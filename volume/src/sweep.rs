@@ -137,7 +137,7 @@ pub(crate) async fn sweep(
     inodes
         .blocks_and_log(
             head.inode_ref(),
-            plan.log,
+            &plan.log,
             |part| read.insert(part),
             |block| _ = needed.insert(block),
         )
@@ -157,7 +157,7 @@ pub(crate) async fn sweep(
             || is_before(block, head) && plan.scope.contains(block),
             |id| id < plan.open_from,
         );
-        if sources.contains(block) {
+        if sources.contains(block) && !plan.log.has(block) {
             compacted.insert(block);
         } else if is_old && !needed.contains(block) {
             unneeded.insert(block);
@@ -174,7 +174,7 @@ pub(crate) async fn sweep(
         inodes
             .blocks_and_log(
                 checkpoint,
-                plan.log,
+                &plan.log,
                 |part| read.insert(part),
                 |it| {
                     if unneeded.remove(it) {

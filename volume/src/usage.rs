@@ -37,6 +37,8 @@ pub struct VolumeUsage {
     pub garbage: u64,
     /// About what its history keeps beside the present data.
     pub history: u64,
+    /// At most what readers, clones and snapshots of seconds hold beyond the history. It is no part of `stored`.
+    pub held: u64,
     /// The part of `stored` that is old enough for the cold class and the code.
     pub cold: u64,
     /// Pages of a clone that are still in its parents' blocks.
@@ -146,13 +148,14 @@ async fn count_volume(services: &Services, volume: &Volume) -> Result<VolumeUsag
     if volume.classes.has_cold_data() {
         let count = |block| cold += u64::from(volume.is_cold(&block)) * block_size;
         INodeStore { pool: Arc::clone(&services.pool) }
-            .blocks_and_log(head.inode_ref(), KeptLog::of(volume), |_| true, count)
+            .blocks_and_log(head.inode_ref(), &KeptLog::of(volume), |_| true, count)
             .await?;
     }
     Ok(VolumeUsage {
         mapped: (totals.own_pages + totals.foreign_pages) * page,
         saved: totals.own_saved,
         history,
+        held: volume.held_bytes(services.pool.block_size()),
         cold: cold.min(stored),
         stored,
         garbage: stored.saturating_sub(totals.live_bytes()).saturating_sub(history),
@@ -221,11 +224,11 @@ pub fn needed_blocks<'a>(
         let snapshots =
             volume.snapshots.iter().map(|snapshot| (&snapshot.head, snapshot.keeps_data()));
         let mut needed = BlockBits::default();
-        let mut read = BTreeSet::new();
+        let (mut read, kept) = (BTreeSet::new(), KeptLog::of(volume));
         for (head, keeps_data) in snapshots.chain(volume.head.iter().map(|head| (head, true))) {
             let is_wanted = |part| keeps_data && read.insert(part);
             inodes
-                .blocks_and_log(head.inode_ref(), KeptLog::of(volume), is_wanted, |block| {
+                .blocks_and_log(head.inode_ref(), &kept, is_wanted, |block| {
                     _ = needed.insert(block)
                 })
                 .await?;
@@ -233,7 +236,7 @@ pub fn needed_blocks<'a>(
         let sources = inodes
             .forwarded(volume.id, &volume.compaction.forwardings, |block| _ = needed.insert(block))
             .await?;
-        Ok(needed.iter().filter(|block| !sources.contains(*block)).collect())
+        Ok(needed.iter().filter(|block| !sources.contains(*block) || kept.has(*block)).collect())
     })
 }
 
@@ -243,7 +246,7 @@ pub fn is_slow_to_count(volume: &Volume, block_size: u32) -> bool {
     const ENTRIES: u64 = 1 << 20;
     const PER_SNAPSHOT: u64 = 2048;
     let entries = |head: &Head| PER_SNAPSHOT + head.used_bytes / u64::from(block_size);
-    volume.listed_snapshots().next().is_some()
+    volume.taken_snapshots().next().is_some()
         && volume.snapshots.iter().map(|it| &it.head).chain(&volume.head).map(entries).sum::<u64>()
             > ENTRIES
 }
@@ -270,7 +273,7 @@ pub fn snapshot_usage<'a>(
 }
 
 async fn count_snapshots(services: &Services, volume: &Volume) -> Result<SnapshotUsage, LoadError> {
-    let Some(head) = volume.head.as_ref().filter(|_| volume.listed_snapshots().next().is_some())
+    let Some(head) = volume.head.as_ref().filter(|_| volume.taken_snapshots().next().is_some())
     else {
         return Ok(SnapshotUsage::default());
     };
@@ -283,12 +286,12 @@ async fn count_snapshots(services: &Services, volume: &Volume) -> Result<Snapsho
     let mut read = BTreeSet::new();
     for map in [head].into_iter().chain(points).map(Head::inode_ref).collect::<Vec<_>>() {
         let found = |block| _ = needed.insert(block);
-        inodes.blocks_and_log(map, kept, |part| read.insert(part), found).await?;
+        inodes.blocks_and_log(map, &kept, |part| read.insert(part), found).await?;
     }
     let of_head = needed.len();
     let mut readings = BTreeMap::new();
     let mut firsts = Vec::new();
-    for snapshot @ Snapshot { id, head, .. } in Vec::from_iter(volume.listed_snapshots()) {
+    for snapshot @ Snapshot { id, head, .. } in Vec::from_iter(volume.taken_snapshots()) {
         // A part is read at most twice: after that, its blocks are known to be shared.
         let is_wanted = |part| {
             snapshot.keeps_data()

@@ -2,7 +2,7 @@
 
 use futures::future::{OptionFuture, try_join};
 use futures::{StreamExt, stream};
-use torus_blockstore::{BlockIndex, BlockRef, INodeRef, VolumeId};
+use torus_blockstore::{BlockIndex, BlockRef, INodeRef, Seal, VolumeId};
 use torus_metadata_core::Head;
 
 use super::inode_store::{INodeStore, LoadError, inode_block};
@@ -24,14 +24,14 @@ impl INodeStore {
         is_wanted: impl FnMut((INodeRef, u64)) -> bool,
         found: impl FnMut(BlockRef),
     ) -> Result<(), LoadError> {
-        self.blocks_and_log(inode, KeptLog::none(volume), is_wanted, found).await
+        self.blocks_and_log(inode, &KeptLog::none(volume), is_wanted, found).await
     }
 
     /// Like [`blocks`](Self::blocks), and includes the blocks of the kept log that the table lists.
     pub(crate) async fn blocks_and_log(
         &self,
         inode: INodeRef,
-        kept: KeptLog,
+        kept: &KeptLog,
         is_wanted: impl FnMut((INodeRef, u64)) -> bool,
         mut found: impl FnMut(BlockRef),
     ) -> Result<(), LoadError> {
@@ -47,7 +47,7 @@ impl INodeStore {
     pub(crate) async fn all_blocks(
         &self,
         inode: INodeRef,
-        kept: KeptLog,
+        kept: &KeptLog,
         mut is_wanted: impl FnMut((INodeRef, u64)) -> bool,
         mut found: impl FnMut(BlockRef),
     ) -> Result<(), LoadError> {
@@ -67,25 +67,24 @@ impl INodeStore {
         self.list(inode, &root, is_wanted, needed).await
     }
 
-    /// The blocks of the log from one head to a later one, in order and with their lengths. The table of the later one
+    /// The blocks of the log from one head to a later one, in order and with their seals. The table of the later one
     /// must have kept them. Only the parts are read that have got new blocks.
     pub(crate) async fn log_between(
         &self,
         base: &Head,
         end: &Head,
-    ) -> Result<Vec<(BlockRef, u32)>, LoadError> {
+    ) -> Result<Vec<(BlockRef, Seal)>, LoadError> {
         let (old, new) = try_join(self.root(base), self.root(end)).await?;
-        let [from_base, from_end] =
-            [base, end].map(|it| KeptLog { volume: end.volume, from: Some(it.position) });
+        let log = KeptLog { held: vec![base.position..end.position], ..KeptLog::none(end.volume) };
         let mut blocks = Vec::new();
         let found = |(block, seal, _): Listed| {
-            if from_base.has(block) && !from_end.has(block) {
-                blocks.push((block, seal.length));
+            if log.has(block) {
+                blocks.push((block, seal));
             }
         };
         let is_new = |part, place: &ObjectRef| old.parts.get(&part) != Some(place);
         self.list(end.inode_ref(), &new, is_new, found).await?;
-        blocks.sort_unstable();
+        blocks.sort_unstable_by_key(|(block, _)| *block);
         Ok(blocks)
     }
 

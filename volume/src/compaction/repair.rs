@@ -1,5 +1,8 @@
-//! Restores the pages of lost blocks from backups. A repair is a compaction whose sources are those blocks. So it fixes
-//! the head, the snapshots and the clones at once, while they are in use, and without their key.
+//! Restores the pages of lost blocks from backups. That fixes the head, the snapshots and the clones at once, while they
+//! are in use, and without their key.
+//!
+//! A block that can be put together exactly is written back, which also mends the log of a history. The others become
+//! the sources of a compaction.
 //!
 //! A backup has the data of a page if its snapshot has that page in the same place. An unrecoverable page is forwarded
 //! to a target that is never stored, so it stays lost, and no map names a source after the adoption.
@@ -7,11 +10,12 @@
 use std::collections::BTreeSet;
 
 use futures::future::LocalBoxFuture;
-use torus_blockstore::Epoch;
+use torus_blockstore::{BlockKind, BlockRef, Epoch};
 use torus_metadata_core::{Refusal, Snapshot, Volume};
 
 use super::Compactor;
-use super::survey::{Owner, owners};
+use super::mend::Patchwork;
+use super::survey::{Owner, of_all_lineages};
 use crate::block_bits::BlockBits;
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
@@ -20,6 +24,7 @@ use crate::forwarding::Manifest;
 use crate::places::Places;
 use crate::read::Remains;
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
+use crate::snapshot_position::SnapshotPosition;
 use crate::{Error, Options, Services, StoredPage};
 
 /// Reads these pages, all of them, from the backup with this number.
@@ -79,7 +84,14 @@ impl<'a> Repair<'a> {
         fetch: &Fetch<'_, E>,
     ) -> Result<bool, E> {
         let Self { services, volume, options, .. } = self;
-        for owner in owners(volume).into_iter().filter(|_| Compactor::applies_to(volume)) {
+        for block in Vec::from_iter(
+            lost.iter().filter(|it| (it.volume, it.kind) == (volume.id, BlockKind::Data)),
+        ) {
+            if self.mend(block, fetch).await? {
+                lost.remove(block);
+            }
+        }
+        for owner in of_all_lineages(volume).into_iter().filter(|_| Compactor::applies_to(volume)) {
             let owned: BlockBits =
                 lost.iter().filter(|it| it.volume == volume.id && owner.owns(*it)).collect();
             let Some((places, sources)) = self.choose(owner, &owned).await? else {
@@ -109,6 +121,85 @@ impl<'a> Repair<'a> {
         Ok(false)
     }
 
+    /// Replaces the damaged copies of a block, if they and the backups have all of it. Returns whether they do.
+    async fn mend<E: From<Error>>(&self, block: BlockRef, fetch: &Fetch<'_, E>) -> Result<bool, E> {
+        let pool = &self.services.pool;
+        let (mut holders, mut copies, mut sealed) = (Vec::new(), Vec::new(), None);
+        for peer in pool.all_peers().await.map_err(|source| Error::Peers { source })? {
+            if let Ok(Some((state, copy))) = pool.fetch(peer, block).await
+                && let Some(seal) = state.seal()
+                && *sealed.get_or_insert(seal) == seal
+            {
+                holders.push(peer);
+                copies.push(copy);
+            }
+        }
+        let Some(seal) = sealed else { return Ok(false) };
+        let Some(mut patchwork) = Patchwork::of(block, seal.length, &copies) else {
+            return Ok(false);
+        };
+        let mut sources = Vec::new();
+        for hole in &patchwork.holes {
+            let Some((backup, _)) = self.in_backups(*hole, &mut vec![hole.page]).await?.pop()
+            else {
+                return Ok(false);
+            };
+            sources.push((*hole, backup));
+        }
+        for (hole, backup) in sources {
+            fetch(backup, vec![hole.page])
+                .await?
+                .iter()
+                .for_each(|page| patchwork.fill(hole, page));
+        }
+        let Some(bytes) = patchwork.finish(seal) else { return Ok(false) };
+        Ok(pool.put(holders, block, Epoch(0), bytes).await.is_ok())
+    }
+
+    /// Takes the pages of a run that backups have from `left`. Returns each with the number of its backup.
+    async fn in_backups(
+        &self,
+        run: StoredRun,
+        left: &mut Vec<u64>,
+    ) -> Result<Vec<(usize, u64)>, Error> {
+        let mut found = Vec::new();
+        for (number, backup) in self.backups.iter().enumerate() {
+            let Some(backup) = backup else { continue };
+            let Some(shared) = unless_lost(backup.shared(run).await)? else { continue };
+            found.extend(left.extract_if(.., |it| shared.contains(it)).map(|page| (number, page)));
+        }
+        Ok(found)
+    }
+
+    /// Drops the sources in which a later lineage has other pages than their owner. It may go back to any second of their log.
+    async fn check_lineages(
+        &self,
+        owner: Owner<'_>,
+        own: &Places,
+        sources: &mut BlockBits,
+    ) -> Result<(), LoadError> {
+        let Self { services, volume, options, .. } = *self;
+        let later = volume.snapshots.iter().filter(|it| it.id > owner.moment.id);
+        let later = later.map(|it| (Some(it), &it.head, it.lineage));
+        let head = volume.head.iter().map(|head| (None, head, volume.lineage));
+        let mut former = owner.moment;
+        for (snapshot, head, lineage) in Vec::from_iter(later.chain(head)) {
+            if !former.continues_in(lineage) {
+                let (places, mut page) =
+                    (Places::open(services, volume, snapshot, head, options).await?, 0);
+                while let Some(runs) = places.next_in(sources, &mut page).await? {
+                    for run in runs {
+                        if own.shared(run).await?.len() < run.count as usize {
+                            sources.remove(run.block);
+                        }
+                    }
+                }
+            }
+            former = SnapshotPosition { lineage, ..former };
+        }
+        Ok(())
+    }
+
     /// Chooses the blocks with at least one page that is intact or in a backup. Peers cannot replicate a damaged block.
     async fn choose(
         &mut self,
@@ -136,6 +227,9 @@ impl<'a> Repair<'a> {
                 self.missed.extend(lost);
             }
         }
+        if unless_lost(self.check_lineages(owner, &places, &mut all).await)?.is_none() {
+            return Ok(None);
+        }
         let mut sources = BlockBits::default();
         sources
             .add_groups(all.groups().take(Manifest::groups_max(self.services.pool.block_size())));
@@ -149,13 +243,7 @@ impl<'a> Repair<'a> {
             let pages = run.pages().map(|it| it.page);
             let mut left: Vec<_> =
                 pages.filter(|page| sound.iter().all(|it| it.number != *page)).collect();
-            for (number, backup) in self.backups.iter().enumerate() {
-                let Some(backup) = backup else { continue };
-                let Some(shared) = unless_lost(backup.shared(run).await)? else { continue };
-                salvage.in_backups.extend(
-                    left.extract_if(.., |it| shared.contains(it)).map(|page| (number, page)),
-                );
-            }
+            salvage.in_backups.extend(self.in_backups(run, &mut left).await?);
             salvage.sound.extend(sound);
             salvage.lost.extend(left);
         }

@@ -14,7 +14,7 @@ use crate::forwarding::{Manifest, marked, target, unmarked};
 use crate::map::SharedMap;
 use crate::planted::{InjectedBug, is_planted};
 use crate::record::PAGE;
-use crate::snapshot_position::SnapshotPosition;
+use crate::snapshot_position::{KeptLog, SnapshotPosition};
 use crate::table::BlockTable;
 
 /// A map that has every needed page of the blocks between the snapshot before it and itself.
@@ -36,13 +36,17 @@ type Surveyed = (INodeRef, Option<SnapshotId>, bool);
 
 /// Only maps of the head's lineage are owners: after a restore, a later map may have pages that an earlier one lacks.
 pub(super) fn owners(volume: &Volume) -> Vec<Owner<'_>> {
+    let mut owners = of_all_lineages(volume);
+    owners.retain(|it| it.snapshot.is_none() || it.moment.continues_in(volume.lineage));
+    owners
+}
+
+pub(super) fn of_all_lineages(volume: &Volume) -> Vec<Owner<'_>> {
     let mut owners = Vec::new();
     let mut former = None;
     for snapshot in &volume.snapshots {
         let moment = SnapshotPosition::of(volume.id, snapshot);
-        if moment.continues_in(volume.lineage) {
-            owners.push(Owner { snapshot: Some(snapshot), head: &snapshot.head, moment, former });
-        }
+        owners.push(Owner { snapshot: Some(snapshot), head: &snapshot.head, moment, former });
         former = Some(moment);
     }
     let next = SnapshotId(volume.last_snapshot_id.0 + 1);
@@ -57,11 +61,17 @@ pub(super) fn owners(volume: &Volume) -> Vec<Owner<'_>> {
     owners
 }
 
-/// The owners of the blocks before the log that a history keeps. All pages of later blocks are needed.
+/// The owners of the blocks outside of the log that a history keeps or holds. All pages of that are needed.
 pub(super) fn compactable(volume: &Volume) -> Vec<Owner<'_>> {
-    let kept = volume.kept_log().filter(|_| !is_planted(InjectedBug::KeptOwner));
+    let KeptLog { from, held, .. } = KeptLog::of(volume);
+    let has_log = |Owner { moment, former, .. }: &Owner<'_>| {
+        from.is_some_and(|from| from < moment.position)
+            || held.iter().any(|it| {
+                it.start < moment.position && former.is_none_or(|former| former.position < it.end)
+            })
+    };
     let mut owners = owners(volume);
-    owners.retain(|it| kept.is_none_or(|from| it.moment.position <= from));
+    owners.retain(|it| !has_log(it) || is_planted(InjectedBug::KeptOwner));
     owners
 }
 

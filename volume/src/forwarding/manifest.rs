@@ -113,8 +113,8 @@ impl INodeStore {
         }
     }
 
-    /// Passes all blocks of these forwardings to `found`. Returns their sources, which nothing needs any more, although
-    /// tables and earlier forwardings name them.
+    /// Passes all blocks of these forwardings to `found`. Returns their sources. Tables and earlier forwardings name
+    /// these, but only a history can still need them.
     pub(crate) async fn forwarded(
         &self,
         volume: VolumeId,

@@ -1,36 +1,21 @@
-//! Replays the log onto a volume that starts as a point, until it equals its source at a later second.
+//! Makes a clone or a rewind equal to its source at some second: it adds the [changes](super::changes) to the map of a point.
 //!
-//! The log is read backwards from that second, so only the last version of each page is stored. A replay is idempotent,
-//! so a peer that takes over simply starts from the beginning.
+//! A peer that takes over starts from that point again.
 
-use std::ops::Range;
-use std::time::Duration;
-
-use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::{StreamExt, TryStreamExt, stream};
-use rangemap::RangeSet;
-use tokio::time::timeout;
 use torus_blockstore::{Epoch, PoolError};
 use torus_metadata_core::{
-    Command, Queries, Refusal, Replay, Snapshot, Transaction, Volume, VolumeEdit,
+    Command, Head, Holder, Queries, Refusal, Replay, Transaction, Volume, VolumeEdit,
 };
 
-use super::segment::Segment;
+use super::changes::{Changes, step};
 use crate::cluster::Cluster;
-use crate::record::{ExtentKind, Header, PAGE, StoredPage};
+use crate::extent::StoredRun;
+use crate::read::read_stored;
 use crate::{Builder, Error, OpenError, Options, Services};
 
 /// The name of the worker that carries out replays.
 pub const REPLAY_WORKER: &str = "replays";
-/// Bytes of log that are read ahead.
-const READ_AHEAD: u32 = 4 << 20;
-/// Blocks whose first record is read ahead.
-const STARTS_AHEAD: usize = 32;
-/// Pages that are put in order before they are stored.
-const SORTED_PAGES: usize = 8192;
-/// Requests to peers wait without end. A step gives up after this time, so that the peer can say why.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Carries out the [`Replay`] of a volume, and commits its result. Returns the reason if it has failed permanently.
 ///
@@ -47,8 +32,8 @@ pub fn replay<'a>(
         services.meta.execute(Command::Transact(Transaction { volumes, records: vec![] })).await?;
         let epoch = Epoch(volume.epoch.0 + 1);
         let built = match build(services, (volume, epoch), order, options).await {
-            // If the history was shortened meanwhile, its deleted blocks look lost. Then that is the error to report.
-            Err(error) => find_log(services, order).await.and(Err(error)),
+            // Below level 11, the history may have given way meanwhile. Its deleted blocks look lost then.
+            Err(error) => find_source(services, order).await.and(Err(error)),
             built => built,
         };
         let result = match built {
@@ -74,16 +59,26 @@ fn is_hopeless(error: &Error) -> bool {
     }
 }
 
-/// The source, and the two points, if it still has the log between them.
-async fn find_log(
-    services: &Services,
-    order: Replay,
-) -> Result<(Volume, [Snapshot; 2]), OpenError> {
-    let (_, source) = services.meta.volume_by_id(order.source).await?.ok_or(Error::HistoryGone)?;
-    let [base, end] =
-        [order.base, order.end].map(|id| source.snapshots.iter().find(|it| it.id == id).cloned());
-    let base = base.filter(|it| source.kept_log().is_some_and(|from| from <= it.head.position));
-    Ok((source, base.zip(end).ok_or(Error::HistoryGone)?.into()))
+/// The source, if it still has the log.
+async fn find_source(services: &Services, order: Replay) -> Result<Volume, OpenError> {
+    let source = services.meta.volume_by_id(order.source).await?.map(|(_, it)| it);
+    Ok(source.filter(|it| it.points_of(order.moment()).is_some()).ok_or(Error::HistoryGone)?)
+}
+
+/// Whether the new map may name the blocks of the log. Otherwise it gets copies of their pages.
+fn may_share(source: &Volume, volume: &Volume, order: Replay) -> bool {
+    let is_held =
+        |holder| source.holds().iter().any(|it| it.moment == order.moment() && it.holder == holder);
+    // The head would follow a later forwarding, which has other versions of these pages.
+    let is_forwarded = source.compaction.forwardings.iter().any(|it| it.keeper > order.base);
+    match source.id == volume.id {
+        true => {
+            is_held(Holder::Replay(volume.id))
+                && !is_forwarded
+                && source.compaction.lost_after.is_none()
+        }
+        false => is_held(Holder::Clone(volume.id)),
+    }
 }
 
 /// Builds the volume. Returns the size that the source had at the requested second.
@@ -93,98 +88,28 @@ async fn build(
     order: Replay,
     options: &Options,
 ) -> Result<u64, OpenError> {
-    let (source, [base, end]) = find_log(services, order).await?;
-    let mut builder = in_time(Builder::open(services, volume.id, epoch, options)).await?;
-    let cluster = Cluster::new(services, &source, Epoch(0), options, None);
-    let segment = in_time(Segment::open(&cluster, &base, &end)).await?;
-    let count = blocks_before(&segment, order.second).await?;
-    let ahead = READ_AHEAD.div_ceil(cluster.identity.block_size) as usize;
-    let mut blocks = stream::iter((0..count).rev()).map(|at| segment.read(at)).buffered(ahead);
-    let mut newest = Newest::default();
-    let mut block = in_time(blocks.try_next()).await?;
-    // Only the newest block has writes that are left out.
-    let size = block.as_mut().and_then(|(headers, _)| cut_at(headers, order.second));
-    while let Some((headers, bytes)) = block {
-        for header in headers.iter().rev() {
-            newest.add(header, &bytes).ok_or(Error::Damaged { block: header.place.block })?;
+    let source = find_source(services, order).await?;
+    let points @ [base, _] = source.points_of(order.moment()).ok_or(Error::HistoryGone)?;
+    let first =
+        Head { adopted: base.head.adopted.filter(|_| source.id == volume.id), ..base.head.clone() };
+    let mut builder = step(async {
+        Ok(Builder::open_at(services, volume.id, epoch, Some(&first), options).await)
+    })
+    .await??;
+    let cluster = Cluster::of_snapshot(services, &source, base, options, None);
+    let mut changes = Changes::open(&cluster, points, order.second).await?;
+    let shares = may_share(&source, volume, order);
+    while let Some(mut batch) = changes.next().await? {
+        if !shares {
+            let mut runs = Vec::from_iter(batch.written.drain(..).flat_map(|(.., runs)| runs));
+            runs.sort_unstable_by_key(|run| run.page);
+            let pages =
+                step(read_stored(&cluster, &runs, source.key.is_some(), StoredRun::stored_pages))
+                    .await?;
+            step(builder.write(pages.concat())).await?;
         }
-        if newest.pages.len() + newest.zeroed.len() >= SORTED_PAGES {
-            in_time(newest.store(&mut builder)).await?;
-        }
-        block = in_time(blocks.try_next()).await?;
+        step(builder.change(|map| batch.apply(map))).await?;
     }
-    in_time(newest.store(&mut builder)).await?;
-    in_time(builder.commit()).await?;
-    Ok(size.unwrap_or(base.size))
-}
-
-/// Drops the records from this second on. Returns the size that the volume had at the last one that stays.
-fn cut_at(headers: &mut Vec<Header>, second: u64) -> Option<u64> {
-    let stamp = |header: &Header| Some(header.clock.as_ref()?.stamp);
-    let is_earlier = |header: &&Header| stamp(header).is_none_or(|it| it.second < second);
-    headers.truncate(headers.iter().take_while(is_earlier).count());
-    headers.iter().rev().find_map(stamp).map(|it| it.size)
-}
-
-/// How many blocks there are up to the last one that begins before this second. A bisection could miss it: the time goes
-/// back within a segment if a writer has corrected it, and has then failed to take its point.
-async fn blocks_before(segment: &Segment<'_>, second: u64) -> Result<usize, OpenError> {
-    let mut count = segment.len();
-    let mut starts =
-        stream::iter((0..count).rev()).map(|at| segment.start(at)).buffered(STARTS_AHEAD);
-    while in_time(starts.try_next()).await?.is_some_and(|it| it.stamp.second >= second) {
-        count -= 1;
-    }
-    Ok(count)
-}
-
-async fn in_time<T, E: Into<OpenError>>(
-    step: impl Future<Output = Result<T, E>>,
-) -> Result<T, OpenError> {
-    timeout(STEP_TIMEOUT, step).await.map_err(|_| OpenError::TimedOut)?.map_err(Into::into)
-}
-
-/// Collects the last version of each page from records that are added newest first.
-#[derive(Default)]
-struct Newest {
-    seen: RangeSet<u64>,
-    /// The pages and the zeroed ranges that are not stored yet.
-    pages: Vec<StoredPage>,
-    zeroed: Vec<Range<u64>>,
-}
-
-impl Newest {
-    /// `None` if the record cannot be decompressed.
-    fn add(&mut self, header: &Header, block: &Bytes) -> Option<()> {
-        // The number of the first page of the extent in the record.
-        let mut first = header.page_crcs.len();
-        for extent in header.extents.iter().rev().filter(|it| it.count > 0) {
-            let range = extent.page..extent.page.checked_add(extent.count.into())?;
-            let new = self.seen.gaps(&range);
-            if extent.kind == ExtentKind::Zero {
-                self.zeroed.extend(new);
-            } else {
-                first -= extent.count as usize;
-                for number in new.flatten() {
-                    let index = first + (number - extent.page) as usize;
-                    let pages = match header.frame {
-                        Some(_) => &header.decompressed()?[..],
-                        None => &block[(header.place.offset + header.length) as usize..],
-                    };
-                    // A slice would keep the whole block in memory.
-                    let data = Bytes::copy_from_slice(pages.chunks(PAGE as usize).nth(index)?);
-                    self.pages.push(StoredPage { number, data, envelope: header.envelope(index) });
-                }
-            }
-            self.seen.insert(range);
-        }
-        Some(())
-    }
-
-    async fn store(&mut self, builder: &mut Builder) -> Result<(), Error> {
-        self.zeroed.drain(..).for_each(|pages| builder.zero(pages));
-        self.pages.sort_unstable_by_key(|page| page.number);
-        builder.write(std::mem::take(&mut self.pages)).await?;
-        if builder.is_map_full() { builder.commit().await } else { Ok(()) }
-    }
+    step(builder.commit()).await?;
+    Ok(changes.size)
 }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use futures::future::BoxFuture;
 use torus_blockstore::Epoch;
-use torus_metadata_core::{Clock, Snapshot, Span, SpanLog, Volume};
+use torus_metadata_core::{Clock, Known, Snapshot, Span, SpanLog, Volume};
 
 use super::segment::{Segment, Traffic};
 use crate::cluster::Cluster;
@@ -84,7 +84,7 @@ async fn read(
     seconds: &[u64],
 ) -> Result<Vec<Traffic>, Error> {
     let totals = async {
-        let mut segment = Segment::open(cluster, base, end).await?;
+        let mut segment = Segment::open(cluster, &base.head, &end.head).await?;
         let mut totals = Vec::new();
         for second in seconds {
             totals.push(segment.traffic_before(*second).await?);
@@ -94,18 +94,15 @@ async fn read(
     let is_this = |span: &Span<'_>| {
         span.base.id == base.id && matches!(span.log, SpanLog::Until(it) if it.id == end.id)
     };
-    let gone = cluster.view.wait_for(|known| {
-        let is_kept = known.volume(cluster.identity.volume, |it| it.spans().iter().any(is_this));
-        (is_kept != Some(true)).then_some(())
-    });
+    let is_gone = |known: &Known| {
+        known.volume(cluster.identity.volume, |it| it.spans().iter().any(is_this)) != Some(true)
+    };
     let totals = tokio::select! {
         biased;
         totals = totals => totals,
-        () = gone => return Err(Error::HistoryGone),
+        () = cluster.view.wait_for(|known| is_gone(known).then_some(())) => return Err(Error::HistoryGone),
     };
-    if totals.is_err() {
-        // The view keeps the last state of a purged volume, so only a query finds that it has gone.
-        cluster.follow().await?;
-    }
-    totals
+    // The view may be behind. It also keeps the last state of a purged volume, so only a query finds that it has gone.
+    cluster.follow().await?;
+    if is_gone(&cluster.view.read()) { Err(Error::HistoryGone) } else { totals }
 }

@@ -181,7 +181,8 @@ pub(crate) async fn lock(
     let level = if let Some(level) = known { level } else { services.meta.level().await? };
     let command = match volume.needs_new_client() {
         _ if level >= FeatureLevel::ROOM => {
-            Command::LockPlacedVolume { volume: volume.id, session, writer, former }
+            let level = Some(FeatureLevel::OWN);
+            Command::LockPlacedVolume { volume: volume.id, session, writer, former, level }
         }
         _ if level >= FeatureLevel::COMPACTION => {
             Command::LockAnyVolume { volume: volume.id, session, writer, former }

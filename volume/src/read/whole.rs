@@ -19,7 +19,7 @@ pub(crate) async fn read_whole(
 }
 
 /// The whole block and its records, from any peer with an intact copy.
-pub(crate) async fn try_read_whole(
+async fn try_read_whole(
     cluster: &Cluster,
     block: BlockRef,
     length: u32,

@@ -1,15 +1,16 @@
 //! The blocks that stay in a table without live pages, because a history keeps them.
 
+use torus_metadata_core::LogPosition;
+
 use super::BlockTable;
-use crate::snapshot_position::KeptLog;
 
 /// Parts that one search looks at. It takes about a millisecond.
 const PARTS_PER_SEARCH: u32 = 64;
 
 impl BlockTable {
     /// Sets the log whose blocks never count as dead. Starts the search for blocks that are no longer kept.
-    pub(crate) fn keep_log(&mut self, kept: KeptLog) {
-        if std::mem::replace(&mut self.kept, kept) == kept {
+    pub(crate) fn keep_log(&mut self, from: Option<LogPosition>) {
+        if std::mem::replace(&mut self.kept.from, from) == from {
             return;
         }
         self.unsearched.1 = self.part_count();
@@ -31,7 +32,7 @@ impl BlockTable {
     }
 
     /// Whether the history keeps this block. A retired block is never kept.
-    pub(super) fn is_kept(&self, number: u32) -> bool {
+    pub(crate) fn is_kept(&self, number: u32) -> bool {
         self.kept.from.is_some() && self.get(number).is_some_and(|it| self.kept.has(it.block))
     }
 }

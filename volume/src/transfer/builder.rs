@@ -40,8 +40,20 @@ impl Builder {
         epoch: Epoch,
         options: &Options,
     ) -> Result<Self, OpenError> {
+        Self::open_at(services, id, epoch, None, options).await
+    }
+
+    /// Like [`open`](Self::open). With a `base`, it starts from that map, which a snapshot must keep.
+    pub(crate) async fn open_at(
+        services: &Services,
+        id: VolumeId,
+        epoch: Epoch,
+        base: Option<&Head>,
+        options: &Options,
+    ) -> Result<Self, OpenError> {
         let followed = services.view.follow(id).await?;
-        let volume = followed.newest.borrow().1.clone();
+        let mut volume = followed.newest.borrow().1.clone();
+        volume.head = base.cloned().or(volume.head);
         let mut cluster = Cluster::new(services, &volume, epoch, options, None);
         cluster.identity.inode = cluster.clone().reserve_inodes(1).await?[0];
         let mut map = match &volume.head {
@@ -87,9 +99,11 @@ impl Builder {
         self.packer.map.set(pages.start, (pages.end - pages.start) as u32, None);
     }
 
-    /// Whether its changes take so much memory that they should be committed.
-    pub(crate) fn is_map_full(&self) -> bool {
-        self.packer.is_map_full()
+    /// Changes the map, and commits it if that takes too much memory.
+    pub(crate) async fn change(&mut self, change: impl FnOnce(&mut Map)) -> Result<(), Error> {
+        change(&mut self.packer.map);
+        self.packer.load().await?;
+        if self.packer.is_map_full() { self.commit().await } else { Ok(()) }
     }
 
     /// Moves the head to what was done so far.

@@ -2,7 +2,6 @@
 
 mod compressed;
 
-use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeRef, Seal};
 use torus_metadata_core::Volume;
@@ -10,7 +9,7 @@ use torus_metadata_core::Volume;
 use self::compressed::PartialBlock;
 use super::{BlockLayout, store};
 use crate::Error;
-use crate::checkpoint::{LoadError, MAX_REWRITE};
+use crate::checkpoint::MAX_REWRITE;
 use crate::cluster::Cluster;
 use crate::log::Identity;
 use crate::map::Map;
@@ -121,20 +120,7 @@ impl Packer {
 
     /// Reads what the map waits for.
     pub(super) async fn load(&mut self) -> Result<(), Error> {
-        loop {
-            let loads = self.map.take_loads();
-            if loads.is_empty() {
-                return Ok(());
-            }
-            let objects =
-                try_join_all(loads.iter().map(|(_, place)| self.cluster.clone().load(*place)))
-                    .await?;
-            for ((name, place), bytes) in loads.into_iter().zip(objects) {
-                self.map
-                    .finish_load(name, &bytes)
-                    .ok_or(LoadError::Format { inode: place.inode })?;
-            }
-        }
+        Ok(self.cluster.load_map(&mut self.map).await?)
     }
 
     /// Whether the changes of the map take so much memory that they should be stored.

@@ -125,6 +125,20 @@ impl MemoryPool {
         damaged.count()
     }
 
+    /// Flips a byte of the first page with this content, in all copies. Returns its block.
+    pub(super) fn damage_once(&self, page: &[u8]) -> BlockRef {
+        let mut peers = self.lock();
+        let find = |copy: &BlockCopy| copy.bytes.windows(page.len()).position(|it| it == page);
+        let copies = peers.values().flat_map(|it| &it.copies);
+        let (block, at) =
+            copies.filter_map(|(block, copy)| Some((*block, find(copy)?))).min().unwrap();
+        peers
+            .values_mut()
+            .filter_map(|it| it.copies.get_mut(&block))
+            .for_each(|it| it.bytes[at] ^= 0x55);
+        block
+    }
+
     pub(super) fn set_full(&self, full: bool) {
         self.is_full.store(full, Ordering::Relaxed);
     }

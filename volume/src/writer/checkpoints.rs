@@ -26,7 +26,7 @@ use crate::cluster::Cluster;
 use crate::log::Log;
 use crate::overlay::{Overlay, Untried};
 use crate::record::PAGE;
-use crate::request::{NewSnapshot, Reply};
+use crate::request::{NewSnapshot, Reply, Requester};
 use crate::{Error, Options};
 
 /// INode indexes that are reserved at once.
@@ -239,8 +239,12 @@ impl Checkpoints {
         !self.next.snapshots.is_empty() && !self.is_running()
     }
 
+    /// Except for the points that other clients have asked for: they cannot read the last seconds without these.
     pub(super) fn refuse_snapshots(&mut self, cx: &Context, error: &Error) {
-        for snapshot in self.next.snapshots.drain(..) {
+        let is_rescue = |it: &NewSnapshot| {
+            it.name.starts_with(Snapshot::POINT) && matches!(it.requester, Requester::Metadata(_))
+        };
+        for snapshot in self.next.snapshots.extract_if(.., |it| !is_rescue(it)) {
             cx.answer(snapshot.requester, Err(error.clone()));
         }
     }

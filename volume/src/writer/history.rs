@@ -41,7 +41,7 @@ impl HistoryState {
         let Some(history) = volume.active_history() else {
             *self = Self::default();
             cx.log.time = None;
-            return KeptLog::none(volume.id);
+            return KeptLog { from: None, ..KeptLog::of(volume) };
         };
         let series = volume.kept_series();
         let now = cx.second();
@@ -66,7 +66,7 @@ impl HistoryState {
         let clock = Clock { second: last.second.max(now), ..last };
         let time = cx.log.time.get_or_insert(Timekeeper { clock, size: volume.size });
         time.clock.series = series.unwrap_or(0);
-        KeptLog { volume: volume.id, from }
+        KeptLog { from, ..KeptLog::of(volume) }
     }
 
     fn is_wrong(&self, cx: &Context, clock: Clock) -> bool {

@@ -227,7 +227,11 @@ impl Reclaimer {
 
     /// The history keeps this log from now on. A sweep frees what it no longer keeps.
     pub(super) fn keep_log(&mut self, log: KeptLog) {
-        match (std::mem::replace(&mut self.log, log).from, log.from) {
+        let former = std::mem::replace(&mut self.log, log);
+        if former.held.iter().any(|it| !self.log.held.contains(it)) {
+            (self.reasons.is_urgent, self.ticks_to_sweep) = (true, 0);
+        }
+        match (former.from, self.log.from) {
             (Some(_), None) => (self.reasons.is_urgent, self.ticks_to_sweep) = (true, 0),
             (Some(old), Some(new)) if old < new => {
                 // A sweep for a snapshot looks at the blocks between it and the one before.
@@ -369,11 +373,11 @@ impl Reclaimer {
         }
         let exist: BTreeSet<_> =
             self.snapshots.values().map(|(_, checkpoint)| checkpoint).collect();
-        let has_same_log = std::mem::replace(&mut self.swept_log, self.log) == self.log;
+        let has_same_log = std::mem::replace(&mut self.swept_log, self.log.clone()) == self.log;
         self.kept.retain(|checkpoint, _| has_same_log && exist.contains(checkpoint));
         Some(Sweep {
             scope,
-            log: self.log,
+            log: self.log.clone(),
             snapshots: snapshots.into_values().collect(),
             map,
             forwardings: self.compaction.forwardings.clone(),

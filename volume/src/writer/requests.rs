@@ -243,7 +243,7 @@ impl Writer {
 
     pub(super) fn follow_history(&mut self, volume: &Volume) {
         let kept = self.history.follow(&mut self.cx, volume, self.checkpoints.head());
-        self.cx.map.table.keep_log(kept);
+        self.cx.map.table.keep_log(kept.from);
         self.reclaimer.keep_log(kept);
     }
 

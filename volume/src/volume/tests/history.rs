@@ -5,7 +5,7 @@ use std::cell::Cell;
 use torus_metadata_core::{Provision, Refusal, Shortening, Snapshot, SnapshotId, VolumeSetting};
 
 use super::*;
-use crate::{Traffic, replay, snapshot_usage, traffic, volume_usage};
+use crate::{Losses, Traffic, open_second, replay, snapshot_usage, traffic, volume_usage};
 
 const SIZE: u64 = SECTORS * SECTOR;
 
@@ -80,8 +80,9 @@ fn a_count_does_not_report_the_log_of_a_purged_volume_as_lost() {
 }
 
 #[test]
-fn a_replay_does_not_report_a_log_that_has_given_way_as_lost() {
-    let (world, volume) = with_history();
+fn a_clone_copies_nothing_and_keeps_its_log_when_that_gives_way() {
+    let (mut world, volume) = with_history();
+    world.pool.read_delay = Some(Duration::from_secs(2));
     world.execute(Command::Provision(Box::new(Provision {
         name: "then".to_owned(),
         size: 0,
@@ -94,7 +95,49 @@ fn a_replay_does_not_report_a_log_that_has_given_way_as_lost() {
     })));
     let (services, clone) = (world.services(), world.metadata("then"));
     let failure = give_way_during(&world, &volume, replay(&services, &clone, &options())).unwrap();
-    assert_eq!(failure, Some(Error::HistoryGone.to_string()));
+    assert_eq!(failure, None);
+    assert!(
+        world.pool.blocks().iter().all(|it| it.volume != clone.id || it.kind == BlockKind::INode)
+    );
+    world.pool.read_delay = None;
+    let services = world.services();
+    let opened = world.client().block_on(open(services, "then", options())).unwrap();
+    assert_eq!(world.run(read_all(&opened)), [101; SECTORS as usize]);
+}
+
+#[test]
+fn a_second_that_is_open_stores_nothing_and_holds_its_log_until_it_is_closed() {
+    let (mut world, volume) = with_history();
+    world.pool.read_delay = None;
+    let (services, before, blocks) = (world.services(), world.metadata("v"), world.pool.blocks());
+    let past = world.run(open_second(&services, &before, 102, &options())).unwrap();
+    assert_eq!(world.pool.blocks(), blocks);
+    world.execute(Command::ShortenHistory(before.id, Shortening::PointsFrom(SnapshotId(0))));
+    let reclaim = async || {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        volume.reclaim().await.unwrap();
+        world.pool.blocks().len()
+    };
+    let held = world.run(reclaim());
+    assert!(held < blocks.len(), "the other span is freed");
+    assert_eq!(world.run(read_all(&past)), [101; SECTORS as usize]);
+    world.run(past.close()).unwrap();
+    assert!(world.run(reclaim()) < held);
+}
+
+#[test]
+fn a_lost_page_costs_only_the_seconds_until_it_is_overwritten() {
+    let (mut world, _volume) = with_history();
+    world.pool.read_delay = None;
+    let (services, volume, options) = (world.services(), world.metadata("v"), options());
+    let _followed = world.run(services.view.follow(volume.id)).unwrap();
+    let lost = world.pool.damage_once(&pattern(101, 8));
+    let losses = world
+        .run(Losses::find(&services, &volume, &[], &[lost].into_iter().collect(), &options))
+        .unwrap();
+    assert_eq!((losses.seconds, losses.parts), (vec![102..=102], vec![]));
+    let later = world.run(open_second(&services, &volume, 103, &options)).unwrap();
+    assert_eq!(world.run(read_all(&later)), [102; SECTORS as usize]);
 }
 
 #[test]
