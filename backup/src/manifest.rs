@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, VolumeId};
-use torus_metadata_core::{Classes, Feed, Limits, ProtectedKey, Volume, VolumeEdit};
+use torus_metadata_core::{
+    Classes, Feed, History, Home, HomePolicy, Limits, ProtectedKey, Volume, VolumeEdit,
+};
 use uuid::Uuid;
 
 use crate::ids::ObjectId;
@@ -32,6 +34,11 @@ pub struct Description {
     #[n(7)]
     #[cbor(default)]
     pub classes: Classes,
+    /// A cluster that lacks the host ignores it. Older backups have neither this nor the next field.
+    #[n(8)]
+    pub home: Option<HomePolicy>,
+    #[n(9)]
+    pub history_ms: Option<u64>,
 }
 
 /// A backup of one volume. It is written last, when everything that it names is stored.
@@ -71,6 +78,8 @@ pub struct Manifest {
 
 impl Description {
     pub(crate) fn of(volume: Volume) -> Self {
+        let home = Some(volume.home_policy()).filter(|it| *it != HomePolicy::None);
+        let history_ms = volume.history.as_ref().map(|it| it.period_ms);
         // Without `..`, so that a new field has to be either described or left out on purpose.
         let Volume {
             name,
@@ -113,25 +122,52 @@ impl Description {
             cooling: _,
             original_spec: _,
             findings: _,
-            // Hosts belong to one cluster.
             home: _,
             writer_site: _,
-            // A restored volume gets the default of its cluster.
+            writer_level: _,
             history: _,
+            holds: _,
             lost_client: _,
         } = volume;
         let name = retired.map_or(name, |retired| retired.name);
-        Self { name, size, block_spec, key, limits, labels, is_compressed, classes }
+        Self {
+            name,
+            size,
+            block_spec,
+            key,
+            limits,
+            labels,
+            is_compressed,
+            classes,
+            home,
+            history_ms,
+        }
     }
 
     pub(crate) fn creation(self, id: VolumeId, feed: Feed) -> VolumeEdit {
-        let Self { name, size, block_spec, key, limits, labels, is_compressed, classes } = self;
+        let Self {
+            name,
+            size,
+            block_spec,
+            key,
+            limits,
+            labels,
+            is_compressed,
+            classes,
+            home,
+            history_ms,
+        } = self;
+        let follows = home == Some(HomePolicy::Follow);
+        let host = if let Some(HomePolicy::Host(host)) = &home { Some(host.clone()) } else { None };
         VolumeEdit::Create(Box::new(Volume {
             key,
             limits,
             labels,
             is_compressed,
             classes,
+            home: home.map(|_| Box::new(Home { follows, host, former: None })),
+            history: history_ms
+                .map(|period_ms| Box::new(History { period_ms, ..History::default() })),
             feed: Some(feed),
             ..Volume::new(id, name, size, block_spec)
         }))

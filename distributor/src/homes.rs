@@ -69,7 +69,7 @@ impl HomePlanner<'_> {
             let others =
                 self.ring.members.iter().filter(|it| it.suits(&layout) && it.host() != host);
             let helps = here >= RELEASING_MIN && self.fill(others, 0)? < RELEASING_MIN;
-            (helps && !self.is_everywhere(volume)).then(|| (host, stored(volume), volume.id))
+            (helps && !self.is_everywhere(volume)).then(|| (host, self.stored(volume), volume.id))
         };
         let following = volumes.filter(|it| it.follows_client() && it.copies(self.ring) > 1);
         let by_size: BTreeSet<_> = following.filter_map(burdens).collect();
@@ -81,7 +81,7 @@ impl HomePlanner<'_> {
     fn lacking(&self, volume: &Volume) -> u64 {
         let hosts = self.hosts(volume).max(1);
         let copies = volume.copies(self.ring).into();
-        stored(volume) / hosts * (hosts + 1).saturating_sub(copies)
+        self.stored(volume) / hosts * (hosts + 1).saturating_sub(copies)
     }
 
     /// Whether every host has a copy anyway.
@@ -106,12 +106,17 @@ impl HomePlanner<'_> {
         }
         (usable > 0.0).then(|| (usable - room + more as f64) / usable)
     }
-}
 
-/// An estimate of the bytes of one copy, with the usual garbage.
-fn stored(volume: &Volume) -> u64 {
-    let head = volume.head.as_ref().filter(|head| head.volume == volume.id);
-    head.map_or(0, |head| head.used_bytes / 3 * 4) + volume.snapshot_bytes.unwrap_or_default()
+    /// An estimate of the bytes of one copy, with the usual garbage and the history.
+    fn stored(&self, volume: &Volume) -> u64 {
+        let block_size = self.usages.values().next().map_or(0, |it| it.geometry.block_size);
+        let head = volume.head.as_ref().filter(|head| head.volume == volume.id);
+        let history =
+            volume.history_bytes(block_size).saturating_add(volume.history_reserve(block_size));
+        let data = head.map_or(0, |head| head.used_bytes / 3 * 4)
+            + volume.snapshot_bytes.unwrap_or_default();
+        data.saturating_add(history)
+    }
 }
 
 #[cfg(test)]

@@ -320,7 +320,7 @@ impl StoreService {
         let _admitted = self.admit(block.volume, epoch)?;
         self.store.seal(block, seal).map_err(to_refusal)?;
         self.stamp_state.note_promise();
-        self.completed.fetch_add(1, Ordering::Release);
+        self.count_complete(block, epoch);
         Ok((Response::Done, Due::AfterSync))
     }
 
@@ -354,8 +354,20 @@ impl StoreService {
         self.timers.count_written(data.len());
         self.store.put(block, data).map_err(|error| self.refuse(error))?;
         self.growth.lock().moved += i64::from(epoch == REPAIR_EPOCH && before.is_none());
-        self.completed.fetch_add(1, Ordering::Release);
+        self.set_damage(block, None);
+        self.count_complete(block, epoch);
         Ok((Response::Done, Due::AfterSync))
+    }
+
+    fn count_complete(&self, block: BlockRef, epoch: Epoch) {
+        let writer = (epoch != REPAIR_EPOCH).then_some(block.volume);
+        self.growth.lock().count(writer, self.store.geometry().capacity_blocks);
+        self.completed.fetch_add(1, Ordering::Release);
+    }
+
+    /// How many blocks the writer of each volume has added lately. `None` stands for the other peers.
+    pub fn recent_writers(&self) -> BTreeMap<Option<VolumeId>, u64> {
+        self.growth.lock().recent.clone()
     }
 
     /// Makes `epoch` durable and rejects older ones.

@@ -169,9 +169,10 @@ impl VolumeChecker {
                 if log.is_some() {
                     loss.get_or_insert_default().log = log;
                 }
-                return Ok(Findings { census, loss, ..Findings::default() });
+                let lost_seconds = volume.findings.as_ref().and_then(|it| it.lost_seconds.clone());
+                return Ok(Findings { census, loss, lost_seconds, ..Findings::default() });
             }
-            let Losses { parts, used } = self.losses(family, &count.lost).await?;
+            let Losses { parts, used, seconds } = self.losses(family, &count.lost).await?;
             if used.is_empty() && !has_inode(&count.lost) {
                 census.remains.clear();
             }
@@ -181,7 +182,8 @@ impl VolumeChecker {
                 log,
                 is_acknowledged: false,
             });
-            Ok(Findings { census, loss, ..Findings::default() })
+            let lost_seconds = (!seconds.is_empty()).then_some(seconds);
+            Ok(Findings { census, loss, lost_seconds, ..Findings::default() })
         })
     }
 

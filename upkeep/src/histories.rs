@@ -1,10 +1,8 @@
-//! Shortens histories when this peer needs their space.
-//!
-//! From 80 % usage on, histories drop their log, oldest part first, and keep their points. From 90 % on they drop
-//! points too, newest first. So a client that keeps overwriting its volume evicts its own states before the last good
-//! one.
+//! Shortens histories when this peer needs their space. [`plan`] decides how.
 
-use std::collections::BTreeSet;
+mod plan;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +11,12 @@ use torus_base::{Run, Worker, WorkerError};
 use torus_blockstore::VolumeId;
 use torus_distributor::{StoreService, Usage};
 use torus_metadata_core::{
-    Command, Error, Known, Refusal, Shortening, SnapshotId, SpanLog, View, Volume,
+    Command, Error, FeatureLevel, Incident, Known, Outcome, Refusal, Shortening, SnapshotId, View,
+    Volume,
 };
 
+pub(crate) use self::plan::Sacrifice;
+use self::plan::{Tenant, plan};
 use crate::shortage::{Shortage, next_to_purge, stored_volumes};
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -25,14 +26,14 @@ const FREEING_TIME_WHEN_FULL: Duration = Duration::from_secs(1);
 /// The wait before points are dropped on a full peer. Two steps must fit into the ten seconds that a write waits for
 /// space.
 const POINTS_TIME_WHEN_FULL: Duration = Duration::from_secs(3);
-/// A log is shortened again early if this fraction of the store has been filled since the last step.
-const GROWTH_DIVISOR: u64 = 100;
-/// A history keeps its log if it is smaller than this fraction of the largest one, and was not shortened yet.
-const SPARED_DIVISOR: u64 = 16;
+/// A step frees this fraction of the store beyond a mark. The next one comes early if as much has been filled since.
+const MARGIN_DIVISOR: u64 = 100;
 
 pub(crate) struct Shortener {
     store_service: Arc<StoreService>,
     view: View,
+    address: String,
+    now_ms: fn() -> u64,
     /// When the last step was taken, and how many blocks were used then.
     last: Option<(Instant, u64)>,
     /// What remained of the shortened histories in the last run.
@@ -48,12 +49,17 @@ fn left_of(volume: &Volume) -> Option<Left> {
 }
 
 impl Shortener {
-    pub(crate) fn new(store_service: Arc<StoreService>, view: View) -> Self {
-        Self { store_service, view, last: None, left: Vec::new() }
+    pub(crate) fn new(
+        store_service: Arc<StoreService>,
+        view: View,
+        address: String,
+        now_ms: fn() -> u64,
+    ) -> Self {
+        Self { store_service, view, address, now_ms, last: None, left: Vec::new() }
     }
 
     fn is_step_due(&self, usage: Usage) -> bool {
-        let growth = usage.geometry.capacity_blocks.div_ceil(GROWTH_DIVISOR);
+        let growth = usage.geometry.capacity_blocks.div_ceil(MARGIN_DIVISOR);
         self.has_waited(usage, FREEING_TIME_WHEN_FULL)
             || self.last.is_some_and(|(_, used)| usage.used_blocks >= used + growth)
     }
@@ -61,6 +67,33 @@ impl Shortener {
     fn has_waited(&self, usage: Usage, when_full: Duration) -> bool {
         let time = if usage.is_full() { when_full } else { FREEING_TIME };
         self.last.is_none_or(|(at, _)| at.elapsed() >= time)
+    }
+
+    async fn shorten(&self, id: VolumeId, shortening: Shortening) -> Result<(), Error> {
+        let metadata = self.view.service();
+        let outcome = match metadata.execute(Command::ShortenHistory(id, shortening)).await {
+            Err(Error::Refused(Refusal::NoSuchVolumeId { .. })) => return Ok(()),
+            applied => applied?.outcome,
+        };
+        tracing::warn!(volume = %id, ?shortening, "a history gives way, because this peer needs its space");
+        // Otherwise another peer was quicker.
+        let Outcome::Volume(Volume { name, .. }) = outcome else { return Ok(()) };
+        let what = match shortening {
+            Shortening::LogBefore(_) => "its oldest seconds",
+            Shortening::WholeLog => "the seconds between its points",
+            Shortening::PointsFrom(_) => "its seconds and its newest points",
+        };
+        let message = format!(
+            "the history of volume {name} gave up {what}, as peer {} is short of space",
+            self.address
+        );
+        let incident = Incident {
+            at_ms: (self.now_ms)(),
+            kind: "history-shortened".to_owned(),
+            subject: name,
+            message,
+        };
+        metadata.execute(Command::RecordIncident(incident)).await.map(drop)
     }
 }
 
@@ -70,17 +103,46 @@ fn with_history(known: &Known) -> impl Iterator<Item = &Volume> {
     all.filter(|it| it.trashed.is_none() && it.replay().is_none() && it.history.is_some())
 }
 
-/// A volume, and the bytes of its history as of the last checkpoint.
-type Measured<'a> = (&'a Volume, u64);
-
-/// The histories that can free space in a store with blocks of these volumes.
-pub(crate) fn stored_histories<'a>(
-    known: &'a Known,
+/// What the histories with blocks in this store must give up.
+pub(crate) fn shortenings(
+    known: &Known,
+    store_service: &StoreService,
     stored: &BTreeSet<VolumeId>,
-    usage: Usage,
-) -> Vec<Measured<'a>> {
-    let here = with_history(known).filter(|it| stored.contains(&it.id));
-    here.map(|it| (it, it.history_bytes(usage.geometry.block_size))).collect()
+    most: Sacrifice,
+) -> BTreeMap<VolumeId, Shortening> {
+    let (usage, recent) = (store_service.usage(), store_service.recent_writers());
+    let (capacity, block_size) =
+        (usage.geometry.capacity_blocks, u64::from(usage.geometry.block_size));
+    let busiest = recent.values().max().copied().unwrap_or(0);
+    let share = |volume: &Volume| {
+        let ring = known
+            .ring
+            .as_ref()
+            .filter(|_| volume.home_host().is_none() && !volume.classes.are_set())?;
+        let all: u64 = ring.members.iter().filter(|it| !it.is_away).map(|it| it.size()).sum();
+        (1000 * capacity * u64::from(volume.copies(ring))).checked_div(all)
+    };
+    // Older daemons hold nothing for a replay.
+    let all = known
+        .all
+        .iter()
+        .flat_map(|all| all.volumes.values())
+        .filter(|_| known.level < Some(FeatureLevel::HOLDS));
+    let replayed = BTreeSet::from_iter(all.filter_map(|it| Some(it.replay()?.source)));
+    let margin = capacity.div_ceil(MARGIN_DIVISOR) * block_size;
+    let steps = |volume: &Volume| {
+        let recent = recent.get(&Some(volume.id)).filter(|blocks| 2 * **blocks >= busiest);
+        let share = share(volume).unwrap_or(1000).clamp(1, 1000);
+        // Many small histories may have to make the room together.
+        let least = (margin / 8)
+            .min(volume.history_bytes(usage.geometry.block_size) / 8000 * share)
+            .max(block_size);
+        Tenant { volume, share, recent_bytes: recent.map(|blocks| blocks * block_size) }
+            .steps(usage, least)
+    };
+    let here =
+        with_history(known).filter(|it| stored.contains(&it.id) && !replayed.contains(&it.id));
+    plan(&Vec::from_iter(here.flat_map(steps)), usage, most, margin)
 }
 
 impl Worker for Shortener {
@@ -98,88 +160,31 @@ impl Worker for Shortener {
             self.view.catch_up().await?;
         }
         let usage = self.store_service.usage();
-        // A step of another peer restarts the wait. Otherwise each peer would halve what the previous one has left.
+        // A step of another peer restarts the wait. Otherwise each peer would free the same space again.
         let left = Vec::from_iter(with_history(&self.view.read()).filter_map(left_of));
         if std::mem::replace(&mut self.left, left) != self.left {
             self.last = Some((Instant::now(), usage.used_blocks));
         }
-        let Some(shortage) = Shortage::of(usage) else { return Ok(()) };
-        if !self.is_step_due(usage) && !run.is_requested() {
+        if Shortage::of(usage).is_none() || !(self.is_step_due(usage) || run.is_requested()) {
             return Ok(());
         }
         let stored = stored_volumes(&**self.store_service.store());
         let steps = {
             let known = self.view.read();
-            let here = stored_histories(&known, &stored, usage);
             // Earlier steps and purging the trash may free enough space.
             let has_trash = || known.all.iter().any(|all| next_to_purge(all, &stored).is_some());
-            let needs_points = || {
-                shortage == Shortage::Severe
-                    && (self.has_waited(usage, POINTS_TIME_WHEN_FULL) || run.is_requested())
-                    && (usage.is_full() || !has_trash())
-            };
-            let logs = log_steps(&here, shortage);
-            if logs.is_empty() && needs_points() { point_steps(&here, usage) } else { logs }
+            let needs_points = (self.has_waited(usage, POINTS_TIME_WHEN_FULL)
+                || run.is_requested())
+                && (usage.is_full() || !has_trash());
+            let most = if needs_points { Sacrifice::OldestPoint } else { Sacrifice::Log };
+            shortenings(&known, &self.store_service, &stored, most)
         };
         if !steps.is_empty() {
             self.last = Some((Instant::now(), usage.used_blocks));
         }
-        for step in steps {
-            tracing::warn!(?step, "a history gives way, because this peer needs its space");
-            match self.view.service().execute(step).await {
-                Err(Error::Refused(Refusal::NoSuchVolumeId { .. })) => {}
-                shortened => _ = shortened?,
-            }
+        for (volume, shortening) in steps {
+            self.shorten(volume, shortening).await?;
         }
         Ok(())
     }
-}
-
-/// The volumes whose histories are at least half as large as the largest.
-fn largest<'a>(
-    volumes: impl Iterator<Item = Measured<'a>> + Clone,
-    shortage: Shortage,
-) -> impl Iterator<Item = &'a Volume> {
-    let most = volumes.clone().map(|(_, bytes)| bytes).max().unwrap_or(0);
-    // A volume in use may have written more since its checkpoint.
-    let may_free = move |(volume, bytes): &Measured<'_>| {
-        *bytes > 0 || (shortage == Shortage::Severe && volume.lock.is_some())
-    };
-    volumes.filter(may_free).filter(move |(_, bytes)| *bytes >= most / 2).map(|(volume, _)| volume)
-}
-
-/// Commands that each drop the older half of a log, or all of it if the shortage is severe.
-pub(crate) fn log_steps(volumes: &[Measured<'_>], shortage: Shortage) -> Vec<Command> {
-    let step = |volume: &Volume| {
-        let mut kept = volume.spans();
-        kept.retain(|it| matches!(it.log, SpanLog::Until(_) | SpanLog::Open));
-        let shortening = match kept.len() {
-            2.. if shortage == Shortage::Mild => {
-                Shortening::LogBefore(kept[kept.len() / 2].base.id)
-            }
-            _ => Shortening::WholeLog,
-        };
-        Command::ShortenHistory(volume.id, shortening)
-    };
-    // Dropping the small log of another volume would not save the points of the largest history.
-    let most = volumes.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
-    let is_spared =
-        |it: &Volume, bytes| !it.is_history_shortened() && bytes < most / SPARED_DIVISOR;
-    // A writer keeps its log before it has a point, and on a full cluster it cannot take one.
-    let has_log =
-        |it: &Volume| it.kept_log().is_some() || (it.kept_series().is_some() && it.lock.is_some());
-    let with_log =
-        volumes.iter().copied().filter(|(it, bytes)| has_log(it) && !is_spared(it, *bytes));
-    largest(with_log, shortage).map(step).collect()
-}
-
-/// Commands that each drop the newer half of the points, or all but the oldest if writes are waiting. The oldest point
-/// is dropped in a step of its own.
-fn point_steps(volumes: &[Measured<'_>], usage: Usage) -> Vec<Command> {
-    let step = |volume: &Volume| {
-        let half = volume.points().count() / 2;
-        let first = volume.points().nth(if usage.is_full() { half.min(1) } else { half })?;
-        Some(Command::ShortenHistory(volume.id, Shortening::PointsFrom(first.id)))
-    };
-    largest(volumes.iter().copied(), Shortage::Severe).filter_map(step).collect()
 }

@@ -39,8 +39,8 @@ pub fn tend_store(
     now_ms: fn() -> u64,
 ) -> BoxFuture<'static, ()> {
     let packer = Packer::new(Arc::clone(store_service), work, Arc::clone(view.service()));
-    let purger = Purger::new(Arc::clone(store_service), view.clone(), address, now_ms);
-    let shortener = Shortener::new(Arc::clone(store_service), view.clone());
+    let purger = Purger::new(Arc::clone(store_service), view.clone(), address.clone(), now_ms);
+    let shortener = Shortener::new(Arc::clone(store_service), view.clone(), address, now_ms);
     join3(workers.drive(packer), workers.drive(shortener), workers.drive(purger)).map(drop).boxed()
 }
 

@@ -17,12 +17,17 @@ pub(crate) enum Shortage {
 
 impl Shortage {
     pub(crate) fn of(usage: Usage) -> Option<Self> {
-        let capacity = usage.geometry.capacity_blocks;
-        let reserve = reserve_blocks(usage.geometry);
-        match usage.free_blocks() {
-            free if free <= (capacity / 10).max(reserve + reserve / 2) => Some(Self::Severe),
-            free if free <= (capacity / 5).max(2 * reserve) => Some(Self::Mild),
-            _ => None,
+        [Self::Severe, Self::Mild]
+            .into_iter()
+            .find(|it| usage.free_blocks() <= it.free_blocks(usage))
+    }
+
+    /// The free blocks at which it begins.
+    pub(crate) fn free_blocks(self, usage: Usage) -> u64 {
+        let (capacity, reserve) = (usage.geometry.capacity_blocks, reserve_blocks(usage.geometry));
+        match self {
+            Self::Severe => (capacity / 10).max(reserve + reserve / 2),
+            Self::Mild => (capacity / 5).max(2 * reserve),
         }
     }
 }

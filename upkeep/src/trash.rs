@@ -10,7 +10,7 @@ use torus_blockstore::VolumeId;
 use torus_distributor::StoreService;
 use torus_metadata_core::{AuditEntry, Command, Error, Refusal, SnapshotId, View, Volume};
 
-use crate::histories::{log_steps, stored_histories};
+use crate::histories::{Sacrifice, shortenings};
 use crate::shortage::{Shortage, kept_for_trash, next_to_purge, stored_volumes};
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -97,11 +97,8 @@ impl Worker for Purger {
             return Ok(());
         }
         let stored = stored_volumes(&**self.store_service.store());
-        let has_logs = {
-            let known = self.view.read();
-            !log_steps(&stored_histories(&known, &stored, store_service.usage()), Shortage::Mild)
-                .is_empty()
-        };
+        let has_logs =
+            !shortenings(&self.view.read(), store_service, &stored, Sacrifice::Log).is_empty();
         if has_logs && Shortage::of(store_service.usage()) == Some(Shortage::Mild) {
             self.swept_at = Instant::now() + SWEEP_TIME;
             return Err(WorkerError::postponed("histories give up their logs first"));

@@ -42,6 +42,8 @@ impl Agent {
             labels,
             is_compressed,
             classes: Default::default(),
+            home: None,
+            history_ms: None,
         };
         let secret = Secret {
             url: Some(url.to_owned()),

@@ -3,11 +3,11 @@
 //! Blocks that rebalancing adds or removes do not count: a new peer would seem to fill within hours. Nor does a single
 //! burst, such as an import: a period is divided into three parts, and its rate is that of the slowest one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use torus_blockstore::BlockRef;
+use torus_blockstore::{BlockRef, VolumeId};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long samples are kept. One day shows steady growth; three also show the growth from a daily job.
@@ -24,6 +24,9 @@ pub(super) struct Growth {
     pub(super) moved: i64,
     /// Like `moved`, for the parts of coded blocks, in quarters of a block.
     moved_quarters: i64,
+    /// The blocks that each writer has added lately. `None` stands for rebalancing.
+    pub(super) recent: BTreeMap<Option<VolumeId>, u64>,
+    recent_sum: u64,
 }
 
 impl Growth {
@@ -33,6 +36,17 @@ impl Growth {
         }
         while self.samples.get(1).is_some_and(|(at, _)| now - *at >= HISTORY) {
             self.samples.pop_front();
+        }
+    }
+
+    /// Counts a new block. Older ones count half after each twentieth of the store.
+    pub(super) fn count(&mut self, writer: Option<VolumeId>, capacity_blocks: u64) {
+        *self.recent.entry(writer).or_default() += 1;
+        self.recent_sum += 1;
+        if self.recent_sum > capacity_blocks / 10 {
+            self.recent.values_mut().for_each(|blocks| *blocks /= 2);
+            self.recent.retain(|_, blocks| *blocks > 0);
+            self.recent_sum = self.recent.values().sum();
         }
     }
 

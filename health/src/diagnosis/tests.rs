@@ -40,7 +40,10 @@ fn found(disk: [u64; 3], slow_for: u64, lossy: &[(u8, u8)]) -> String {
         lasting_ms: slow_for * 1000,
     };
     let paths = lossy.iter().map(|(from, to)| (id(*from), path(*to, LinkState::Lossy))).collect();
-    let diagnosis = diagnose(&disks, &HealthReports { paths, complaints: vec![complaint] });
+    let diagnosis = diagnose(
+        &disks,
+        &HealthReports { paths, complaints: vec![complaint], wrong_clocks: Vec::new() },
+    );
     assert!(diagnosis.peers.keys().all(|peer| *peer == id(3)));
     let ailments = diagnosis.peers.values().map(|it| match it {
         DiskFault::SlowSyncs(_) => "syncs",
@@ -79,7 +82,7 @@ fn a_peer_miscounts_only_if_it_has_no_detour() {
     let paths = [(1, 2, Down), (1, 3, Down), (2, 1, Down), (2, 3, Clear)];
     let paths = paths.map(|(from, to, passage)| (id(from), path(to, passage))).into();
     assert_eq!(
-        miscounting(&peers(), &HealthReports { paths, complaints: Vec::new() }),
+        miscounting(&peers(), &HealthReports { paths, ..HealthReports::default() }),
         [id(1)].into()
     );
 }
