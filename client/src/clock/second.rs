@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
-use torus_metadata::now_ms;
+use torus_metadata::cluster_time;
 
 const FORMS: &str = "write a time like 14:03:07, 'yesterday 23:50', '2027-01-02 14:03', \
                      2027-01-02T13:03:07Z, '10 minutes ago' or @1798894987";
@@ -20,8 +20,22 @@ const MILLISECONDS_FROM: u64 = 100_000_000_000;
 pub struct Second(pub u64);
 
 impl Second {
+    /// By the time of the cluster, once a daemon has answered.
     pub fn now() -> Self {
-        Self(now_ms() / 1000)
+        Self(cluster_time::now_ms() / 1000)
+    }
+
+    /// Parses what follows the `@` in a name like `db@14:03:07` or `db@1798894987`.
+    pub fn in_name(text: &str) -> Option<u64> {
+        let count = text.parse().ok().filter(|it| (1_000_000_000..MILLISECONDS_FROM).contains(it));
+        count.or_else(|| text.parse().ok().map(|Self(second)| second))
+    }
+
+    /// Whether a text stands for another second a moment later.
+    pub fn is_relative(text: &str) -> bool {
+        let [one, other] =
+            [0, 1].map(|more| parse(text, Self(Self::now().0 / 2 * 2 + more), None).ok());
+        one != other
     }
 
     pub fn ms(self) -> u64 {

@@ -121,11 +121,15 @@ fn of_administration(error: &AdminError) -> Option<Code> {
 fn of_opening(error: &OpenError) -> Option<Code> {
     Some(match error {
         OpenError::Metadata(error) => return of_metadata(error),
-        OpenError::NoSuchVolume { .. } | OpenError::NoSuchSnapshot { .. } => Code::NotFound,
+        OpenError::NoSuchVolume { .. }
+        | OpenError::NoSuchSnapshot { .. }
+        | OpenError::NotCovered { .. } => Code::NotFound,
         OpenError::Key { .. } => Code::BadKey,
         OpenError::InUse { .. } => Code::InUse,
         OpenError::Outdated { .. } | OpenError::TakenOver { .. } => Code::Conflict,
-        OpenError::TimedOut | OpenError::EndUnknown { .. } => Code::Unavailable,
+        OpenError::TimedOut | OpenError::EndUnknown { .. } | OpenError::NoPoint { .. } => {
+            Code::Unavailable
+        }
         OpenError::WentBack { .. } => Code::Unsafe,
         OpenError::NoSpace { .. } => Code::NoSpace,
         _ => return None,

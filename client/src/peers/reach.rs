@@ -38,5 +38,5 @@ pub(crate) async fn ask_voters(
         (from.id, path)
     };
     let calls: Vec<_> = pairs.filter(|(from, to)| from.id != to.id).map(call).collect();
-    HealthReports { paths: join_all(calls).await, complaints: Vec::new() }
+    HealthReports { paths: join_all(calls).await, ..HealthReports::default() }
 }

@@ -26,6 +26,9 @@ pub struct Free {
 impl Free {
     pub fn of(metadata: &Metadata, statuses: &Statuses) -> Self {
         let bytes = free(metadata, statuses, &Layout::anywhere(metadata.ring.replication));
+        let reserved =
+            reserves(metadata, &metadata.ring).map(|(_, bytes)| bytes).fold(0, u64::saturating_add);
+        let bytes = bytes.saturating_sub(reserved / u64::from(metadata.ring.replication.max(1)));
         let with_copies = bytes as f64 * copies(&metadata.ring) as f64;
         let days_left = growth_per_day(metadata, statuses).map(|growth| with_copies / growth);
         Self { bytes, days_left }
@@ -41,6 +44,16 @@ impl Free {
         };
         format!("{}, enough for {time} at the recent rate", Bytes(self.bytes))
     }
+}
+
+/// The parts of their budgets that histories have not filled yet, with all copies. They count as used.
+fn reserves(metadata: &Metadata, ring: &Ring) -> impl Iterator<Item = (BlockForm, u64)> {
+    let reserves =
+        metadata.volumes.iter().map(|it| (it, it.history_reserve(metadata.global.block_size)));
+    let reserves = reserves.filter(|(_, bytes)| *bytes > 0);
+    reserves.map(|(it, bytes)| {
+        (BlockForm::Copies(it.layout(ring)), bytes.saturating_mul(it.copies(ring).into()))
+    })
 }
 
 /// Bytes by which all stores that answer grow in a day. Peers that have started recently are assumed to fill like the others,
@@ -107,7 +120,7 @@ pub(crate) fn lack_of_room(
         let missing: u64 = statuses.values().flatten().map(|it| it.redundancy.missing_bytes).sum();
         *all.entry(BlockForm::Copies(Layout::anywhere(before.replication))).or_default() += missing;
     }
-    let then = all.into_iter().map(|(mut form, bytes)| {
+    let then = all.into_iter().chain(reserves(metadata, before)).map(|(mut form, bytes)| {
         let (parts, data) = form.parts(before);
         if let BlockForm::Copies(layout) = &mut form
             && layout.copies == before.replication

@@ -115,6 +115,10 @@ pub enum VolumeResult<'a> {
     SnapshotsCreated {
         created: &'a [String],
     },
+    SecondKept {
+        created: &'a [String],
+        as_of_ms: u64,
+    },
     Restored {
         restored: String,
         size: u64,

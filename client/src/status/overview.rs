@@ -144,7 +144,10 @@ impl Store {
     /// About what the histories of all volumes take, in bytes of one copy.
     pub fn history_bytes(&self) -> u64 {
         let Metadata { volumes, global, .. } = &self.metadata;
-        volumes.iter().map(|it| it.history_bytes(global.block_size)).fold(0, u64::saturating_add)
+        let bytes = volumes
+            .iter()
+            .flat_map(|it| [it.history_bytes(global.block_size), it.held_bytes(global.block_size)]);
+        bytes.fold(0, u64::saturating_add)
     }
 
     /// The number of volumes that are open.

@@ -70,6 +70,8 @@ pub enum ProblemCode {
     SpaceRunningOut,
     /// The history of a volume has given way for want of space.
     HistoryShortened,
+    /// Some seconds of a history need pages that are lost.
+    HistoryDamaged,
     /// A class has no room for the cold data that should move there.
     ClassFull,
     /// The metadata was restored, and a volume or its snapshots name blocks that no peer has shown.
@@ -146,6 +148,8 @@ pub enum ProblemCode {
     PeerUnused,
     /// The volumes can grow larger than the peers have space for.
     Overprovisioned,
+    /// A history would give way if its volume were overwritten once, or if a host were lost.
+    HistoryAtRisk,
     /// The file system of a store needs new space to overwrite it.
     SpaceNotReserved,
     /// Some peers fill up much sooner than others, and other weights would help.

@@ -58,7 +58,7 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
             problems.extend(classes::of_classes(store));
             problems.extend(room::of_room(store));
             problems.extend(homes::of_homes(store));
-            problems.extend(history::of_histories(&store.metadata.volumes));
+            problems.extend(history::of_histories(store));
             problems.extend(codes::of_codes(store));
             problems.extend(forecast::of_forecast(&store.peers.free));
             problems.extend(maintenance::of_maintenance(&store.metadata));

@@ -5,13 +5,14 @@ pub(crate) mod destination;
 use std::error::Error;
 use std::path::PathBuf;
 use std::pin::pin;
+use std::slice;
 use std::time::Duration;
 
 use clap::Args;
 use destination::Destination;
 use futures::TryStreamExt;
 use tokio::time::sleep;
-use torus_metadata::{Command, FeatureLevel, Snapshot};
+use torus_metadata::{Command, FeatureLevel, SnapshotId, Volume as Metadata};
 use torus_volume::{OpenError, Volume};
 
 use crate::clock::now_ms;
@@ -23,8 +24,9 @@ use crate::stream::{Header, Moment};
 use crate::transfer::Format;
 use crate::transfer::output_file::{NewFile, OutputPath};
 use crate::volumes::content::{self, Tally};
+use crate::volumes::history;
 use crate::volumes::opening::{abandon, interrupted, maintain, open_snapshot};
-use crate::volumes::snapshots;
+use crate::volumes::snapshots::no_snapshot;
 use crate::{Code, Failure};
 
 /// How often to check that the volume is still ours.
@@ -58,8 +60,8 @@ pub async fn run(
     // Checked before anything is opened.
     let place = OutputPath::check(&arguments.file, arguments.force)?;
     plan.set_volume(cluster.volume_name(plan.source.volume()).await?);
-    let header = plan.header(cluster).await?;
-    plan.record(cluster).await?;
+    let (header, snapshot) = plan.header(cluster, observer).await?;
+    plan.record(cluster, snapshot).await?;
     let connection = cluster.connect_for_blocks().await?;
     let opened = stop.run_until_cancelled(plan.open(&connection));
     let (to, from) = opened.await.ok_or_else(interrupted)??;
@@ -130,41 +132,47 @@ impl Selection {
         *volume = name;
     }
 
-    /// The header of a stream. Fails if the volume or a snapshot does not exist.
-    async fn header(&self, cluster: &Cluster) -> Result<Header, Failure> {
-        let moment = |snapshot: &Snapshot| Moment {
-            name: snapshot.name.clone(),
-            created_ms: snapshot.created_ms,
-            size: snapshot.size,
-        };
-        let volume = self.source.volume().to_owned();
+    /// The header of a stream, and the ID of the snapshot. Fails if the volume or a snapshot does not exist.
+    async fn header(
+        &self,
+        cluster: &Cluster,
+        observer: &dyn Observer,
+    ) -> Result<(Header, Option<SnapshotId>), Failure> {
+        let volume = cluster.volume(self.source.volume()).await?;
         let Source::Snapshot(name) = &self.source else {
-            let size = cluster.volume(&volume).await?.size;
-            let to = Moment { name: String::new(), created_ms: now_ms(), size };
-            return Ok(Header { volume, to, from: None });
+            let to = Moment { name: String::new(), created_ms: now_ms(), size: volume.size };
+            return Ok((Header { volume: volume.name, to, from: None }, None));
         };
-        let from = match &self.since {
-            Some(since) => Some(snapshots::find(cluster, since).await?.1),
-            None => None,
-        };
-        let (_, to) = snapshots::find(cluster, name).await?;
-        if let Some(from) = from.as_ref().filter(|from| from.id >= to.id) {
-            return Err(Failure::usage(format!("{volume}@{} is not older than {name}", from.name)));
+        let (to, snapshot) = moment(&volume, name, observer)?;
+        let from = self.since.as_ref().map(|since| moment(&volume, since, observer)).transpose()?;
+        if let Some((from, since)) = &from {
+            let is_taken = |id| volume.snapshots.iter().any(|it| Some(it.id) == id);
+            if since.is_none() || snapshot.is_none() {
+                return Err(Failure::usage(
+                    "--since compares two snapshots; 'torusctl snapshot create --as-of' makes one of a time",
+                ));
+            }
+            let is_older = if is_taken(*since) && is_taken(snapshot) {
+                *since < snapshot
+            } else {
+                from.created_ms < to.created_ms
+            };
+            if !is_older {
+                return Err(Failure::usage(format!(
+                    "{}@{} is not older than {name}",
+                    volume.name, from.name
+                )));
+            }
         }
-        Ok(Header { volume, to: moment(&to), from: from.as_ref().map(moment) })
+        Ok((Header { volume: volume.name, to, from: from.map(|(it, _)| it) }, snapshot))
     }
 
     /// Adds the export to the audit trail.
-    async fn record(&self, cluster: &Cluster) -> Result<(), Failure> {
+    async fn record(&self, cluster: &Cluster, snapshot: Option<SnapshotId>) -> Result<(), Failure> {
         if cluster.check_level(FeatureLevel::AUDIT).await?.is_err() {
             return Ok(());
         }
-        let (volume, snapshot) = match &self.source {
-            Source::Snapshot(name) => {
-                snapshots::find(cluster, name).await.map(|(volume, it)| (volume, Some(it.id)))?
-            }
-            Source::Volume(name) => (cluster.volume(name).await?, None),
-        };
+        let volume = cluster.volume(self.source.volume()).await?;
         cluster.execute(Command::RecordExport(volume.id, snapshot)).await.map(drop)
     }
 
@@ -194,6 +202,26 @@ impl Selection {
              and export {name}@NAME"
         ))
     }
+}
+
+/// Describes a snapshot, with its ID, or a second. The size of that is known when it is open.
+fn moment(
+    volume: &Metadata,
+    name: &SnapshotName,
+    observer: &dyn Observer,
+) -> Result<(Moment, Option<SnapshotId>), Failure> {
+    if let Some(it) = volume.listed_snapshots().find(|it| it.name == name.snapshot) {
+        return Ok((
+            Moment { name: it.name.clone(), created_ms: it.created_ms, size: it.size },
+            Some(it.id),
+        ));
+    }
+    let second = history::second_named(volume, &name.snapshot).ok_or_else(|| no_snapshot(name))?;
+    history::check(slice::from_ref(volume), second)?
+        .warnings
+        .into_iter()
+        .for_each(|it| observer.warn_of(it));
+    Ok((Moment { name: String::new(), created_ms: second.ms(), size: 0 }, None))
 }
 
 /// Waits until the client of a volume takes it back. From then on, what is read here may be deleted.

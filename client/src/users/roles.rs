@@ -55,7 +55,7 @@ fn commands(volume: VolumeId) -> Vec<(&'static str, Command)> {
         ("change labels", set(VolumeSetting::Label("a".to_owned(), "b".to_owned()))),
         ("lengthen a history", set(VolumeSetting::HistoryMs(7_200_000))),
         ("shorten a history, or turn it off", set(VolumeSetting::HistoryMs(0))),
-        ("rewind a volume", Command::Rewind { volumes: Vec::new(), now: 0 }),
+        ("rewind a volume", Command::Rewind { volumes: Vec::new(), now: 0, keeps_size: None }),
         ("delete a volume", Command::DeleteVolume { volume, force: false }),
         ("purge the trash", Command::PurgeVolume(volume)),
         (

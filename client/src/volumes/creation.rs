@@ -10,8 +10,10 @@ use torus_metadata::{
 use torus_volume::{KeyCost, new_key};
 
 use super::changes::{change_settings, needed};
+use super::history::{self, Ordered};
 use super::layers::{Layers, block_spec};
 use super::snapshots;
+use super::warning::Warned;
 use crate::advice::refused;
 use crate::clock::Second;
 use crate::cluster::Cluster;
@@ -71,7 +73,7 @@ pub async fn create_encrypted(
     provision(cluster, Provision { spec, key, ..new.into() }).await
 }
 
-/// Creates a clone of a snapshot, or of the present content of a volume.
+/// Creates a clone of a snapshot, of a second, or of the present content of a volume.
 pub async fn clone(
     cluster: &Cluster,
     new: NewVolume,
@@ -82,6 +84,13 @@ pub async fn clone(
     match source {
         Source::Volume(volume) => clone_volume(cluster, new, volume, observer).await,
         Source::Snapshot(name) => {
+            let volume = cluster.volume(&name.volume).await?;
+            if let Some(second) = history::second_named(&volume, &name.snapshot) {
+                let Warned { value, warnings } =
+                    clone_as_of(cluster, new, &volume, second, observer).await?;
+                warnings.into_iter().for_each(|it| observer.warn_of(it));
+                return Ordered::of_clone(&value).finish(cluster, observer).await;
+            }
             let (volume, snapshot) = snapshots::find(cluster, name).await?;
             clone_snapshot(cluster, new, volume.id, snapshot.id).await
         }
@@ -103,16 +112,21 @@ pub async fn clone_snapshot(
     provision(cluster, Provision { source: Some((volume, snapshot)), ..new.into() }).await
 }
 
-/// Creates a clone of a volume as it was at a second that a point of its history has.
+/// Creates a clone of a volume as it was at a second. It can be used when its replay is done.
 pub(super) async fn clone_as_of(
     cluster: &Cluster,
     new: NewVolume,
     source: &Volume,
     second: Second,
-) -> Result<Volume, Failure> {
+    observer: &dyn Observer,
+) -> Result<Warned<Volume>, Failure> {
     checks::volume_name(&new.name)?;
+    let connection = cluster.connect_for_blocks().await?;
+    let warnings = history::prepare(&connection.services, source, second, observer).await?.warnings;
     let source = Some((source.id, SnapshotId(0)));
-    provision(cluster, Provision { source, as_of: Some(second.0), ..new.into() }).await
+    let clone =
+        provision(cluster, Provision { source, as_of: Some(second.0), ..new.into() }).await?;
+    Ok(Warned::new(clone, warnings))
 }
 
 /// Takes a snapshot that goes away with the clone.

@@ -80,7 +80,7 @@ fn check_deletable(volume: &Volume) -> Result<(), Failure> {
     if let Some(mirror) = &volume.mirror {
         return Err(mirrored(&format!("volume {}", volume.name), mirror));
     }
-    volume.snapshots.iter().try_for_each(|snapshot| check_unprotected(volume, snapshot))
+    volume.listed_snapshots().try_for_each(|snapshot| check_unprotected(volume, snapshot))
 }
 
 /// Closes the log of a dead client before its volume goes to the trash, as an open log cannot move to other peers. If it

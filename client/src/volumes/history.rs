@@ -1,21 +1,22 @@
-//! Clones volumes as they were at some second, and rewinds them. A peer replays the log, so that goes on if this program ends.
+//! Clones and keeps volumes as they were at some second, and rewinds them. A peer replays the log, so that goes on if this program ends.
 
+pub mod bisection;
 pub mod chart;
 mod coverage;
 
+use std::slice;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use torus_base::Backoff;
 use torus_blockstore::VolumeId;
-use torus_metadata::{Past, Replay, Snapshot, SpanLog, Volume};
-use torus_volume::REPLAY_WORKER;
+use torus_metadata::{Command, FeatureLevel, Moment, Past, Replay, Volume};
+use torus_volume::{REPLAY_WORKER, Services, locate, rewind_to_size, size_at};
 
 pub use self::coverage::{covered, covered_text};
 use super::opening::{cannot_open, interrupted, options};
-use super::snapshots;
-use super::warning::Warned;
+use super::warning::{Warned, Warning};
 use crate::clock::Second;
 use crate::cluster::{Cluster, now};
 use crate::observer::Observer;
@@ -106,61 +107,92 @@ async fn reread(cluster: &Cluster, volume: &Volume) -> Result<Volume, Failure> {
     cluster.find_volume(volume.id).await?.ok_or_else(gone)
 }
 
-/// Checks that a volume can be cloned as of a second. If no point has the writes up to it yet, this takes one.
+/// The second that `VOLUME@name` stands for, if it is a kept one or a time.
+pub fn second_named(volume: &Volume, name: &str) -> Option<Second> {
+    volume.second_named(name, Second::in_name).map(Second)
+}
+
+/// What a volume as of a second is made of, with the volume that has it. If no point has the writes up to it yet, this
+/// takes one.
 pub(super) async fn prepare(
-    cluster: &Cluster,
+    services: &Services,
     volume: &Volume,
     second: Second,
     observer: &dyn Observer,
-) -> Result<Warned<()>, Failure> {
-    let span = coverage::check(volume, second, Second::now())?;
-    if span.log != SpanLog::Open {
-        return Ok(Warned::new((), coverage::clock_ahead(volume, Second::now())));
-    }
-    let Warned { value: volume, warnings } = take_point(cluster, volume, observer).await?;
-    coverage::check(&volume, second, Second::now()).map(|_| Warned::new((), warnings))
-}
-
-/// Returns the volume with a point that has all its writes.
-async fn take_point(
-    cluster: &Cluster,
-    volume: &Volume,
-    observer: &dyn Observer,
-) -> Result<Warned<Volume>, Failure> {
-    let last = volume.last_point().and_then(|it| it.head.clock);
-    if volume.closed_head().is_some_and(|head| head.clock == last) {
-        return Ok(Warned::new(volume.clone(), coverage::clock_ahead(volume, Second::now())));
-    }
-    let began = Second::now();
-    snapshots::take_own(cluster, volume, Snapshot::POINT, observer).await.map_err(|it| {
-        it.context(format!("cannot get the last writes to volume {}", volume.name))
-    })?;
-    let after = reread(cluster, volume).await?;
-    let warning = coverage::clock_ahead(&after, Second::now())
-        .or_else(|| coverage::clock_behind(volume, &after, began));
-    Ok(Warned::new(after, warning))
+) -> Result<Warned<(Volume, Moment)>, Failure> {
+    let (warnings, began) = (check(slice::from_ref(volume), second)?.warnings, Second::now());
+    let (stop, options) = (observer.stop()?, options());
+    let found = stop.run_until_cancelled(locate(services, volume, second.0, &options));
+    let (after, moment) = found.await.ok_or_else(interrupted)??;
+    let behind = coverage::clock_behind(volume, &after, began);
+    let ahead = coverage::clock_ahead(&after, Second::now());
+    let is_new = |it: &Warning| warnings.iter().all(|known| known.code != it.code);
+    let more = ahead.or(behind).filter(is_new);
+    Ok(Warned::new((after, moment), warnings.into_iter().chain(more)))
 }
 
 /// Checks that the histories of all these volumes cover a second.
 pub fn check(volumes: &[Volume], second: Second) -> Result<Warned<()>, Failure> {
     let now = Second::now();
-    volumes.iter().try_for_each(|it| coverage::check(it, second, now).map(drop))?;
-    Ok(Warned::new((), volumes.iter().filter_map(|it| coverage::clock_ahead(it, now))))
+    volumes.iter().try_for_each(|it| coverage::check(it, second, now))?;
+    let warnings = |it| [coverage::clock_ahead(it, now), coverage::damage(it, second)];
+    Ok(Warned::new((), volumes.iter().flat_map(warnings).flatten()))
 }
 
-/// Orders the rewind of all these volumes, or of none. They must not be in use.
+/// Keeps a second of all these volumes, or of none, as a snapshot with this name.
+pub(super) async fn keep(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    (name, second): (&str, Second),
+    observer: &dyn Observer,
+) -> Result<Warned<()>, Failure> {
+    cluster.require(FeatureLevel::HOLDS).await?;
+    let (connection, options) = (cluster.connect_for_blocks().await?, options());
+    let (mut moments, mut all) = (Vec::new(), Vec::new());
+    for volume in volumes {
+        let Warned { value: (volume, moment), warnings } =
+            prepare(&connection.services, volume, second, observer).await?;
+        moments.push((
+            volume.id,
+            moment,
+            size_at(&connection.services, &volume, moment, &options).await?,
+        ));
+        all.extend(warnings);
+    }
+    cluster.execute(Command::KeepMoments(name.to_owned(), moments)).await?;
+    Ok(Warned::new((), all))
+}
+
+/// Orders the rewind of all these volumes, or of none. They must not be in use. One that has grown since keeps its size.
 pub async fn rewind(
     cluster: &Cluster,
     volumes: &[Volume],
     second: Second,
     observer: &dyn Observer,
 ) -> Result<Warned<Vec<Ordered>>, Failure> {
-    let warnings = check(volumes, second)?.warnings;
+    rewind_or_shrink(cluster, volumes, second, false, observer).await
+}
+
+/// Whether a rewind keeps the size of a volume that has grown. Older daemons cannot do that.
+pub async fn keeps_size(cluster: &Cluster, shrinks: bool) -> Result<bool, Failure> {
+    Ok(!shrinks && cluster.check_level(FeatureLevel::HOLDS).await?.is_ok())
+}
+
+/// Like [`rewind`]. With `shrinks`, the volumes get the sizes that they had then.
+pub async fn rewind_or_shrink(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    second: Second,
+    shrinks: bool,
+    observer: &dyn Observer,
+) -> Result<Warned<Vec<Ordered>>, Failure> {
+    let (warnings, keeps_size) =
+        (check(volumes, second)?.warnings, keeps_size(cluster, shrinks).await?);
     let (connection, stop) = (cluster.connect_for_blocks().await?, observer.stop()?);
     let targets: Vec<_> = volumes.iter().map(|it| (it.id, Past::Second(second.0))).collect();
     // A client that has died keeps its journal until the rewind is certain.
     let options = torus_volume::Options { keeps_writer: true, ..options() };
-    let ordering = Box::pin(torus_volume::rewind(&connection.services, &targets, &options));
+    let ordering = Box::pin(rewind_to_size(&connection.services, &targets, keeps_size, &options));
     let request = stop.run_until_cancelled(ordering).await.ok_or_else(interrupted)?;
     let request = Some(request.map_err(cannot_open)?.0);
     let ordered = |it: &Volume| Ordered { volume: it.id.get(), source: it.id.get(), request };
@@ -195,7 +227,10 @@ pub fn undo_text(volumes: &[Volume]) -> String {
     let line = |volumes: &[Volume]| {
         let names = Vec::from_iter(volumes.iter().map(|it| &*it.name)).join(" ");
         let before = before_rewind(volumes)?;
-        Some(format!("To undo that: torusctl volume rewind {names} --to '{before}'\n"))
+        let has_grown =
+            |it: &Volume| it.span_at(before.0).is_some_and(|span| span.base.size < it.size);
+        let shrink = if volumes.iter().any(has_grown) { " --shrink" } else { "" };
+        Some(format!("To undo that: torusctl volume rewind {names} --to '{before}'{shrink}\n"))
     };
     line(volumes).unwrap_or_else(|| volumes.chunks(1).filter_map(line).collect())
 }

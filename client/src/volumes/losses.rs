@@ -7,6 +7,7 @@ use torus_health::Cause;
 use torus_metadata::{Command, FeatureLevel, Loss, LostRange, Volume};
 
 use crate::census::Inquiry;
+use crate::clock::Second;
 use crate::cluster::Cluster;
 use crate::metadata::{Metadata, names};
 use crate::name::by_id;
@@ -65,7 +66,7 @@ pub async fn describe(
     }
     let mut ranges = Vec::new();
     for part in &loss.parts {
-        let snapshot = volume.snapshots.iter().find(|it| Some(it.id) == part.snapshot);
+        let snapshot = volume.listed_snapshots().find(|it| Some(it.id) == part.snapshot);
         if snapshot.is_none() && part.snapshot.is_some() {
             continue;
         }
@@ -131,6 +132,12 @@ pub async fn repair(
                     so replace the volume with a copy from a new backup";
         let message = "all data can be read, but some blocks still have only damaged copies";
         return Err(Failure::new(Code::Conflict, message).with_hint(hint));
+    }
+    if now.has_lost_seconds(Second::now().0) {
+        observer.warn(&format!(
+            "Some seconds of the history stay lost: 'torusctl volume history {}' shows the others.",
+            now.name
+        ));
     }
     Ok(Repaired { name: now.name.clone(), fetched, left: describe(cluster, now, &metadata).await? })
 }

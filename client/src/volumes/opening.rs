@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use torus_metadata::Volume as Metadata;
+use torus_metadata::{Volume as Metadata, cluster_time};
 use torus_volume::{Error, OpenError, Options, Volume};
 
-use crate::clock::now_ms;
+use crate::clock::Second;
 use crate::cluster::Cluster;
 use crate::connection::{Connection, owner};
 use crate::name::SnapshotName;
@@ -16,7 +16,12 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How operations open volumes and snapshots.
 pub fn options() -> Options {
-    Options { unlock: volume_key::unlock, ..Options::new(owner("torusctl"), now_ms) }
+    Options { unlock: volume_key::unlock, ..options_of("torusctl") }
+}
+
+/// The defaults for any program.
+pub fn options_of(program: &str) -> Options {
+    Options { parse_time: Second::in_name, ..Options::new(owner(program), cluster_time::now_ms) }
 }
 
 /// Opens a volume to change its content. What its last client has not flushed is lost.

@@ -14,7 +14,7 @@ use super::creation::{self, NewVolume};
 use super::layers::Layers;
 use super::settings::{Group, row_of};
 use super::warning::{Warned, Warning};
-use super::{deletion, history, rules, snapshots};
+use super::{deletion, rules, snapshots};
 use crate::backups::schedules::{self, Groups, NewSchedule, NewSchedules, Proposal};
 use crate::clock::Second;
 use crate::cluster::Cluster;
@@ -81,9 +81,10 @@ pub fn create<'a>(
                     creation::clone_snapshot(cluster, new, volume, snapshot).await
                 }
                 Origin::AsOf(source, second) => {
-                    of_history =
-                        history::prepare(cluster, source, second, observer).await?.warnings;
-                    creation::clone_as_of(cluster, new, source, second).await
+                    let cloned =
+                        creation::clone_as_of(cluster, new, source, second, observer).await?;
+                    of_history = cloned.warnings;
+                    Ok(cloned.value)
                 }
             }
         };
@@ -110,7 +111,7 @@ pub fn create<'a>(
 }
 
 /// Creates clones [as of a second](Origin::AsOf): all of them, or none. They can be used when their
-/// [replays](history::Ordered::finish) are done.
+/// [replays](super::history::Ordered::finish) are done.
 pub fn clone_as_of<'a>(
     cluster: &'a Cluster,
     creations: Vec<Creation<'a>>,

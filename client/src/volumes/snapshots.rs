@@ -8,18 +8,20 @@ use torus_metadata::{Command, Queries, Refusal, Response, Snapshot, SnapshotOwne
 use torus_volume::OpenError;
 use torus_volume::{Services, SnapshotUsage, is_slow_to_count, recorded_usage, snapshot_usage};
 
+use super::history;
 use super::lineage::steps_to_release;
 use super::opening::{self, abandon, cannot_open, interrupted, maintain};
+use super::warning::Warned;
 use super::writers::{perform, perform_on};
 use crate::advice::refused;
-use crate::clock::now_ms;
+use crate::clock::{Second, now_ms};
 use crate::cluster::Cluster;
 use crate::connection::Connection;
 use crate::name::{SnapshotName, repeated, shown};
 use crate::observer::Observer;
 use crate::{Code, Failure, checks};
 
-/// How long the program that has a volume in use may take for the snapshot of a clone, or for a point.
+/// How long the program that has a volume in use may take for the snapshot of a clone.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait until space is reclaimed.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,14 +29,25 @@ const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The snapshot with this name, and its volume.
 pub async fn find(cluster: &Cluster, name: &SnapshotName) -> Result<(Volume, Snapshot), Failure> {
     let volume = cluster.volume(&name.volume).await?;
-    let snapshot = volume.snapshots.iter().find(|it| it.name == name.snapshot).cloned();
+    let snapshot = volume
+        .listed_snapshots()
+        .chain(&volume.snapshots)
+        .find(|it| it.name == name.snapshot)
+        .cloned();
     Ok((volume, snapshot.ok_or_else(|| no_snapshot(name))?))
 }
 
 pub(crate) fn no_snapshot(name: &SnapshotName) -> Failure {
     let volume = &name.volume;
-    Failure::new(Code::NotFound, format!("there is no snapshot {name}"))
-        .with_hint(format!("'torusctl snapshot list {volume}' lists the snapshots"))
+    // No snapshot has a colon in its name.
+    let hint = match (name.snapshot.contains(':'), name.snapshot.parse::<Second>()) {
+        (true, Err(why)) => why,
+        (true, Ok(_)) => {
+            "a volume with a history can be exported, cloned or rewound as of a time".to_owned()
+        }
+        (false, _) => format!("'torusctl snapshot list {volume}' lists the snapshots"),
+    };
+    Failure::new(Code::NotFound, format!("there is no snapshot {name}")).with_hint(hint)
 }
 
 /// Takes snapshots of the same moment, which all have the same name. `limit` is how long to wait for the programs that
@@ -45,19 +58,33 @@ pub async fn create(
     limit: Duration,
     observer: &dyn Observer,
 ) -> Result<(), Failure> {
-    let snapshot = check(names)?;
+    let task = Task::Snapshot { name: check(names)?.to_owned(), created_ms: unique_ms() };
+    perform_on(cluster, volumes_for(cluster, names).await?, &task, limit, &observer.stop()?).await
+}
+
+/// Keeps a second of the volumes' histories for good, as snapshots with one name.
+pub async fn create_as_of(
+    cluster: &Cluster,
+    names: &[SnapshotName],
+    second: Second,
+    observer: &dyn Observer,
+) -> Result<Warned<()>, Failure> {
+    let name = check(names)?;
+    history::keep(cluster, &volumes_for(cluster, names).await?, (name, second), observer).await
+}
+
+/// The volumes of new snapshots. Their names are checked before anything is opened.
+async fn volumes_for(cluster: &Cluster, names: &[SnapshotName]) -> Result<Vec<Volume>, Failure> {
     let mut volumes = Vec::new();
     for name in names {
-        // Checked before anything is opened.
         let volume = cluster.volume(&name.volume).await?;
-        if volume.snapshots.iter().any(|taken| taken.name == name.snapshot) {
+        if volume.listed_snapshots().any(|taken| taken.name == name.snapshot) {
             let (volume, snapshot) = (name.volume.clone(), name.snapshot.clone());
             return Err(refused(&Refusal::SnapshotExists { volume, snapshot }));
         }
         volumes.push(volume);
     }
-    let task = Task::Snapshot { name: snapshot.to_owned(), created_ms: unique_ms() };
-    perform_on(cluster, volumes, &task, limit, &observer.stop()?).await
+    Ok(volumes)
 }
 
 /// The time, but never the same twice in this process. A command that fails knows its own snapshots by it, and deletes them.
@@ -133,6 +160,21 @@ pub async fn restore(
     name: &SnapshotName,
     observer: &dyn Observer,
 ) -> Result<(), Failure> {
+    let volume = cluster.volume(&name.volume).await?;
+    if let Some(second) = history::second_named(&volume, &name.snapshot) {
+        if volume.history.is_none() {
+            let why = format!(
+                "{name} is a second of a history, so only a volume with a history can go back to it"
+            );
+            let hint = format!(
+                "run 'torusctl volume set {} --history 1h' first, or clone the snapshot",
+                volume.name
+            );
+            return Err(Failure::new(Code::WrongState, why).with_hint(hint));
+        }
+        let ordered = history::rewind_or_shrink(cluster, &[volume], second, true, observer).await?;
+        return ordered.value[0].finish(cluster, observer).await.map(drop);
+    }
     let stop = observer.stop()?;
     let restoring = stop.run_until_cancelled(opening::restore(connection, name));
     restoring.await.ok_or_else(interrupted)?.map_err(cannot_open)?;

@@ -44,6 +44,8 @@ pub enum WarningCode {
     NotChecked,
     /// The clock of the volume's client differs from this one, so times of its history are off.
     ClockDiffers,
+    /// The second that was chosen needs a page that is lost.
+    HistoryDamaged,
     /// The chart of a history ends at its last point.
     LastWritesNotShown,
     /// A part of the request has no effect without another one, and was ignored.
@@ -87,6 +89,7 @@ impl WarningCode {
             | Self::NotFenced
             | Self::NotChecked
             | Self::ClockDiffers
+            | Self::HistoryDamaged
             | Self::LastWritesNotShown
             | Self::Ignored => Severity::Warning,
             Self::DataMoves

@@ -89,7 +89,7 @@ impl<'a> Old<'a> {
         let SnapshotName { volume: name, .. } = &self.base_name;
         // The volume is open: nobody else can write to it, and the log is recovered.
         let now = self.cluster.volume(name).await?;
-        if now.listed_snapshots().next_back().is_none_or(|newest| newest.id != self.base.id) {
+        if now.taken_snapshots().next_back().is_none_or(|newest| newest.id != self.base.id) {
             return Err(Failure::new(
                 Code::Conflict,
                 format!("snapshots of volume {name} were created or deleted at the same time"),
@@ -144,7 +144,7 @@ fn base<'a>(volume: &'a Metadata, header: &Header) -> Result<&'a Snapshot, Failu
     }
     let from = header.from.as_ref();
     let wanted = format!("{}@{}", header.volume, from.map_or("", |from| &from.name));
-    let Some(newest) = volume.listed_snapshots().next_back() else {
+    let Some(newest) = volume.taken_snapshots().next_back() else {
         return Err(Failure::new(
             Code::WrongState,
             format!(

@@ -9,13 +9,13 @@ use tokio::time::{Instant, timeout_at};
 use torus_backup::BackupRequest;
 use torus_blockstore::PoolError;
 use torus_metadata::{FeatureLevel, Refusal, Volume};
-use torus_volume::{Error, Timeline, Traffic, traffic};
+use torus_volume::{Error, Services, Timeline, Traffic, take_point, traffic};
 
-use super::{coverage, covered, reread, take_point};
+use super::{coverage, covered, reread};
 use crate::clock::Second;
 use crate::cluster::Cluster;
 use crate::observer::Observer;
-use crate::volumes::opening::options;
+use crate::volumes::opening::{interrupted, options};
 use crate::volumes::warning::{Warned, Warning, WarningCode};
 use crate::{Code, Failure};
 
@@ -92,9 +92,10 @@ pub async fn read(
         extent.borders(volume.points().map(|it| Second(it.clock().second)).min(), now)
     };
     let (_, seconds) = borders(&volume)?;
-    let Warned { value: mut volume, warnings } =
-        with_last_writes(cluster, volume, &seconds, observer).await;
-    let connection = cluster.connect_for_blocks().await?;
+    let (connection, stop) = (cluster.connect_for_blocks().await?, observer.stop()?);
+    let pointed =
+        stop.run_until_cancelled(with_last_writes(&connection.services, volume, &seconds));
+    let Warned { value: mut volume, warnings } = pointed.await.ok_or_else(interrupted)?;
     let late = |_| {
         let why = format!("the history could not be read within {} s", TIMEOUT.as_secs());
         Failure::new(Code::Unavailable, why).with_hint(
@@ -143,21 +144,19 @@ pub async fn read(
 }
 
 /// Only a point shows the log. A volume whose client has died is not recovered for a mere look.
-async fn with_last_writes(
-    cluster: &Cluster,
-    volume: Volume,
-    seconds: &[u64],
-    observer: &dyn Observer,
-) -> Warned<Volume> {
+async fn with_last_writes(services: &Services, volume: Volume, seconds: &[u64]) -> Warned<Volume> {
     let last = volume.last_point().map(|it| it.clock().second);
     if volume.kept_log().is_none() || seconds.last().copied() <= last {
         let warning = coverage::clock_ahead(&volume, Second::now());
         return Warned::new(volume, warning);
     }
     let why = match volume.lock.is_some() || volume.windows.is_empty() {
-        true => match take_point(cluster, &volume, observer).await {
-            Ok(taken) => return taken,
-            Err(failure) => failure.line(),
+        true => match take_point(services, &volume, &options()).await {
+            Ok(taken) => {
+                let warning = coverage::clock_ahead(&taken, Second::now());
+                return Warned::new(taken, warning);
+            }
+            Err(error) => Failure::from(error).line(),
         },
         false => "its last client has not closed it".to_owned(),
     };

@@ -45,9 +45,12 @@ fn why_empty(volume: &Volume, now: Second) -> &'static str {
     }
 }
 
-/// What the volume as of this second is made of.
-pub(super) fn check(volume: &Volume, second: Second, now: Second) -> Result<Span<'_>, Failure> {
+/// Fails unless the volume can go back to this second.
+pub(super) fn check(volume: &Volume, second: Second, now: Second) -> Result<(), Failure> {
     let name = &volume.name;
+    if volume.kept_seconds().any(|(_, it)| it.second == second.0) {
+        return Ok(());
+    }
     if volume.history.is_none() {
         return Err(no_history(volume));
     }
@@ -56,8 +59,9 @@ pub(super) fn check(volume: &Volume, second: Second, now: Second) -> Result<Span
         SpanLog::Open if volume.replay().is_some() => second.0 - 1 == it.base.clock().second,
         _ => it.ends_with_rewind(),
     };
-    if let Some(span) = volume.span_at(second.0).filter(|it| second <= now || is_settled(it)) {
-        return Ok(span);
+    // A time like `now` is by the clock of this host.
+    if volume.span_at(second.0).is_some_and(|it| second.0 <= now.0 + SKEW_MAX || is_settled(&it)) {
+        return Ok(());
     }
     let covered = covered(volume, now);
     let before = covered.iter().map(|it| *it.end()).rfind(|it| *it < second);
@@ -83,6 +87,20 @@ pub(super) fn check(volume: &Volume, second: Second, now: Second) -> Result<Span
 pub(super) fn no_history(Volume { name, .. }: &Volume) -> Failure {
     Failure::new(Code::WrongState, format!("volume {name} has no history"))
         .with_hint(format!("'torusctl volume set {name} --history 24h' begins one"))
+}
+
+pub(super) fn damage(volume: &Volume, second: Second) -> Option<Warning> {
+    volume.lost_seconds().iter().any(|it| it.contains(&second.0)).then(|| {
+        let name = &volume.name;
+        let lead = format!(
+            "volume {name} as of {second} needs data that is lost, and reading that fails;"
+        );
+        Warning::with_hint(
+            WarningCode::HistoryDamaged,
+            lead,
+            format!("'torusctl volume history {name}' shows the intact times"),
+        )
+    })
 }
 
 /// For a volume whose log has a time that has not come yet.

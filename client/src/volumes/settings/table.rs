@@ -6,17 +6,18 @@ use std::num::NonZero;
 
 use torus_metadata::VolumeSetting::{
     self, BurstMs, BytesPerSecond, Class, ColdAfterMs, ColdClass, ColdCode, Compress, Copies,
-    HistoryMs, Home, Iops, Label,
+    HistoryBudget, HistoryMinMs, HistoryMs, Home, Iops, Label,
 };
 use torus_metadata::{Classes, HomePolicy, Limits, Volume, VolumeDefaults};
 
 use super::row::{ClusterDefault, Field, Form, Group, Json, Setting};
 use super::values::{
-    boolean, bytes_per_second, copies, history, home, label, milliseconds, number, optional,
+    boolean, bytes, bytes_per_second, copies, history, home, label, milliseconds, number, optional,
     or_off, or_word,
 };
 use crate::clock::span;
 use crate::declare::record;
+use crate::size::Bytes;
 
 /// Each row has a variant of [`VolumeSetting`], its value as plain text, and its [`Setting`]. A variant without a row does
 /// not compile. The CSI driver stores a digest of the plain texts, so they never change.
@@ -244,6 +245,41 @@ table! {
         columns: &[("HISTORY", |it| period(it.history_ms()))],
         off: Some(HistoryMs(0)),
     };
+    HistoryMinMs(ms) => ms.to_string(), Setting {
+        name: "history_min",
+        group: Group::Usage,
+        form: Form::Value("TIME"),
+        help: "Never give up this much of the history, like 1h: writes fail first; or 'off'",
+        parse: |text| or_off(text, history).map(HistoryMinMs),
+        parameter: Some("historyMin"),
+        field: Field {
+            name: "history_min_ms",
+            json: Json::U64(HistoryMinMs),
+            help: Some("How much of the history never gives way; 0 is none."),
+        },
+        default: None,
+        line: Some(("History minimum", |it| period(it.history.as_ref()?.min_ms?))),
+        columns: &[],
+        off: None,
+    };
+    HistoryBudget(bytes) => bytes.to_string(), Setting {
+        name: "history_budget",
+        group: Group::Usage,
+        form: Form::Value("SIZE"),
+        help: "Keep this much history per copy when other volumes need space, and count it as used; \
+               'off' is as much as the volume has data",
+        parse: |text| or_off(text, bytes).map(HistoryBudget),
+        parameter: Some("historyBudget"),
+        field: Field {
+            name: "history_budget",
+            json: Json::Size(HistoryBudget),
+            help: Some("The bytes of history that stay when other volumes need space; 0 is as many as it has data."),
+        },
+        default: None,
+        line: Some(("History budget", |it| shown(&it.history.as_ref()?.budget.map(Bytes)))),
+        columns: &[],
+        off: None,
+    };
     Copies(copies) => or_word(copies.as_ref(), "default"), Setting {
         name: "replication",
         group: Group::Copies,
@@ -294,6 +330,8 @@ record! {
         home: String = volume.home_policy().to_string(),
         home_host: Option<String> = shown(&volume.home_host()),
         history_ms: Option<NonZero<u64>> = NonZero::new(volume.history_ms()),
+        history_min_ms: Option<u64> = volume.history.as_ref().and_then(|it| it.min_ms),
+        history_budget: Option<u64> = volume.history.as_ref().and_then(|it| it.budget),
         #[serde(flatten)]
         classes: ClassesRecord = classes(&volume.classes),
     }
@@ -337,7 +375,7 @@ mod tests {
     /// For each row, a value that a new volume does not have.
     const EXAMPLES: [&str; TABLE.len()] = [
         "2000", "100MiB", "10s", "team=web", "true", "ssd", "hdd", "4+2", "30d", "follow", "24h",
-        "3",
+        "1h", "5GiB", "3",
     ];
 
     const INTRODUCTION: &str = "\

@@ -11,9 +11,11 @@ use crate::size::Bytes;
 
 /// Parses a rate; 0 stands for `off`.
 pub fn bytes_per_second(text: &str) -> Result<u64, String> {
-    or_off(text, |text| {
-        Ok(text.trim_end_matches("/s").parse::<Bytes>().map_err(|it| it.to_string())?.0)
-    })
+    or_off(text, |text| bytes(text.trim_end_matches("/s")))
+}
+
+pub(super) fn bytes(text: &str) -> Result<u64, String> {
+    Ok(text.parse::<Bytes>().map_err(|it| it.to_string())?.0)
 }
 
 /// Parses a class or a code, or a word that stands for none.
