@@ -109,7 +109,7 @@ enum Command {
     /// Serve volumes and snapshots to NBD clients such as QEMU, nbdcopy and fio.
     #[command(after_help = SERVE_EXAMPLES)]
     Nbdserve {
-        /// What to serve; snapshots are read-only [default: everything, opened when a client connects]
+        /// What to serve; snapshots and times like db@14:03:07 are read-only [default: everything, opened when a client connects]
         #[arg(value_name = "VOLUME[@SNAPSHOT]")]
         volumes: Vec<Source>,
         #[command(flatten)]

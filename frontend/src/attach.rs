@@ -30,6 +30,7 @@ use torus_nbd::kernel::{self, Device, KernelError};
 
 use self::background::Ready;
 use self::claim::Claim;
+pub(crate) use self::disk::SCRATCH;
 pub use self::open::is_outdated;
 use self::open::{Opened, open};
 use self::shutdown::Shutdown;
@@ -48,7 +49,7 @@ const RELEASED_TIMEOUT: Duration = Duration::from_secs(60);
 /// What to attach, and how.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// What to attach; snapshots are read-only.
+    /// What to attach; snapshots and times like db@14:03:07 are read-only.
     #[arg(value_name = "VOLUME[@SNAPSHOT]")]
     volume: Source,
     /// The device to use, like /dev/nbd0 [default: any free one]
@@ -215,7 +216,7 @@ async fn unmount(device: &Device) {
 }
 
 /// Loads the kernel's NBD driver. If that fails, attaching does, with an error that says what to do.
-async fn load_driver() {
+pub(crate) async fn load_driver() {
     if !Path::new("/sys/module/nbd").exists() {
         let _ = Command::new("modprobe").arg("nbd").status().await;
     }

@@ -1,5 +1,5 @@
 //! Volumes and snapshots as exports of the NBD server. All connections of a process share an open
-//! volume, which no other process can open. Snapshots, named `VOLUME@SNAPSHOT`, are read-only, and any
+//! volume, which no other process can open. Snapshots and seconds, named `VOLUME@SNAPSHOT` or `VOLUME@TIME`, are read-only, and any
 //! number of processes can open them.
 
 mod resume;
@@ -11,13 +11,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 use torus_base::retry;
-use torus_client::clock::utc;
-use torus_client::name::Source;
+use torus_client::clock::{Second, utc};
+use torus_client::name::{SnapshotName, Source};
 use torus_client::size::Bytes;
+use torus_client::volumes::history::second_named;
 use torus_device::{Device, Devices};
 use torus_metadata::{Queries, Snapshot, Volume};
 use torus_nbd::{Errno, Export, ExportError, ExportInfo, Exports, Memo, OpenError};
-use torus_volume::{OpenError as VolumeError, Options, Services};
+use torus_volume::{OpenError as VolumeError, Options, Services, locate, size_at};
 
 use crate::export::VolumeExport;
 use crate::freeze::Freezer;
@@ -92,6 +93,29 @@ impl VolumeExports {
         Ok(export)
     }
 
+    async fn describe_second(
+        &self,
+        volume: &Volume,
+        name: &SnapshotName,
+    ) -> Result<ExportInfo, OpenError> {
+        let second = second_named(volume, &name.snapshot).ok_or(OpenError::Unknown)?;
+        if self.is_moving(&name.snapshot) {
+            return Err(OpenError::Unknown);
+        }
+        let (services, options) = (self.devices.services(), self.devices.options());
+        let size = async {
+            let (volume, moment) = locate(services, volume, second.0, options).await?;
+            size_at(services, &volume, moment, options).await
+        };
+        let size = size.await.map_err(|error| OpenError::Failed(Box::new(error)))?;
+        Ok(info(&name.to_string(), size, Some(second.ms())))
+    }
+
+    /// Whether a client asks for a time like `now`. Its connections could get different seconds, or that of another client.
+    fn is_moving(&self, time: &str) -> bool {
+        self.named.is_none() && Second::is_relative(time)
+    }
+
     pub(crate) fn serves(&self, name: &str) -> bool {
         self.named.as_ref().is_none_or(|named| named.contains(name))
     }
@@ -102,9 +126,12 @@ fn describe(volume: &Volume, source: &Source) -> Option<ExportInfo> {
     let (info, older) = match source {
         Source::Volume(name) => (info(name, volume.size, None), &volume.snapshots[..]),
         Source::Snapshot(name) => {
-            let place = volume.snapshots.iter().position(|it| it.name == name.snapshot)?;
-            let Snapshot { size, created_ms, .. } = volume.snapshots[place];
-            (info(&name.to_string(), size, Some(created_ms)), &volume.snapshots[..place])
+            let found = volume.listed_snapshots().find(|it| it.name == name.snapshot)?;
+            let place = volume.snapshots.iter().position(|it| it.id == found.id).unwrap_or(0);
+            (
+                info(&name.to_string(), found.size, Some(found.created_ms)),
+                &volume.snapshots[..place],
+            )
         }
     };
     let contexts = older
@@ -166,6 +193,9 @@ impl Exports for VolumeExports {
         let found = self.devices.services().meta.volume_by_name(source.volume()).await;
         let found = found.map_err(|error| OpenError::Failed(Box::new(error)))?;
         let volume = found.ok_or(OpenError::Unknown)?;
+        if let (None, Source::Snapshot(name)) = (describe(&volume, &source), &source) {
+            return self.describe_second(&volume, name).await;
+        }
         let info = describe(&volume, &source);
         *memo = Some(Box::new(volume));
         info.ok_or(OpenError::Unknown)
@@ -174,6 +204,10 @@ impl Exports for VolumeExports {
     async fn open(&self, name: &str, contexts: &[String]) -> Result<Arc<dyn Export>, OpenError> {
         if !self.serves(name) {
             return Err(OpenError::Unknown);
+        }
+        if name.split_once('@').is_some_and(|(_, time)| self.is_moving(time)) {
+            // A snapshot may have that name.
+            self.info(name).await?;
         }
         // If another server had the volume open and has died, its session ends soon. Its clients may be
         // the ones that connect here.

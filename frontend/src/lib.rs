@@ -19,3 +19,4 @@ pub mod serve;
 mod sockets;
 mod threads;
 mod token;
+pub mod trial;

@@ -6,10 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::interval;
 use torus_client::Failure;
-use torus_client::clock::now_ms;
-use torus_client::connection::owner;
 use torus_client::size::{Bytes, SizeError};
 use torus_client::volume_key;
+use torus_client::volumes::opening::options_of;
 use torus_host::memory::MemoryProbe;
 use torus_volume::{Options, PageCache};
 use uuid::Uuid;
@@ -76,7 +75,7 @@ impl Memory {
     }
 
     fn options_with(&self, cache: PageCache, cluster: Uuid) -> Result<Options, Failure> {
-        let defaults = Options::new(owner("torusblk"), now_ms);
+        let defaults = options_of("torusblk");
         Ok(Options {
             journal: Some(journal::directory(self.journal.as_deref(), cluster)?),
             cache,

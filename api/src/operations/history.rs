@@ -49,10 +49,10 @@ pub(super) fn all() -> Vec<Operation> {
 /// A second, like `2027-01-02T13:03:07Z`, `@1798894987` or `10 minutes ago`.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(inline)]
-struct Time(String);
+pub(super) struct Time(String);
 
 impl Time {
-    fn second(&self) -> Result<Second, Failure> {
+    pub(super) fn second(&self) -> Result<Second, Failure> {
         Second::without_local_zone(&self.0).map_err(Failure::usage)
     }
 }
@@ -83,6 +83,9 @@ inputs! {
         /// Other volumes to rewind to the same second.
         #[serde(default)]
         together_with: Vec<Name>,
+        /// Give a volume that has grown since the size that it had then.
+        #[serde(default)]
+        shrink: bool,
     }
 }
 
@@ -180,7 +183,9 @@ async fn rewind(call: &Call, path: OfVolume, body: Rewinding) -> Result<Rewinds,
     for Name(name) in [path.volume].into_iter().chain(body.together_with) {
         volumes.push(call.cluster.volume(&name).await?);
     }
-    Ok(Rewinds(Replays::new(second, history::rewind(&call.cluster, &volumes, second, call).await?)))
+    let ordered =
+        history::rewind_or_shrink(&call.cluster, &volumes, second, body.shrink, call).await?;
+    Ok(Rewinds(Replays::new(second, ordered)))
 }
 
 impl Task for Rewinds {

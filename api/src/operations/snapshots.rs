@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use torus_client::Failure;
 use torus_client::name::SnapshotName;
+use torus_client::observer::Observer;
 use torus_client::records::{self, SnapshotRecord};
 use torus_client::volumes::operations::delete_snapshot;
 use torus_client::volumes::warning::WarningsRecord;
@@ -14,6 +15,7 @@ use torus_client::volumes::{selection, snapshots};
 use torus_metadata::Privilege::{Deleter, VolumeAdmin, VolumeOperator, Writer};
 
 use super::WRITER_TIMEOUT;
+use super::history::Time;
 use super::volumes::OfVolume;
 use crate::call::Call;
 use crate::input::{Empty, Name, inputs};
@@ -72,6 +74,8 @@ inputs! {
         /// Other volumes that get a snapshot of this name at the same moment.
         #[serde(default)]
         together_with: Vec<Name>,
+        /// Keep this second of the history, in place of the present.
+        as_of: Option<Time>,
     }
 
     struct Protection {
@@ -149,7 +153,13 @@ async fn create(
     let names: Vec<_> = volumes
         .map(|Name(volume)| SnapshotName { volume, snapshot: body.name.0.clone() })
         .collect();
-    snapshots::create(&call.cluster, &names, WRITER_TIMEOUT, call).await?;
+    match body.as_of {
+        Some(time) => {
+            let kept = snapshots::create_as_of(&call.cluster, &names, time.second()?, call).await?;
+            kept.warnings.into_iter().for_each(|it| call.warn_of(it));
+        }
+        None => snapshots::create(&call.cluster, &names, WRITER_TIMEOUT, call).await?,
+    }
     let (volume, snapshot) = snapshots::find(&call.cluster, &names[0]).await?;
     Ok(records::snapshot(&volume, &snapshot, &[]))
 }

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use torus_client::clock::Second;
 use torus_client::metadata::Metadata;
 use torus_client::name::{SnapshotName, Source, by_id};
 use torus_client::records::VolumeRecord;
@@ -220,6 +221,13 @@ async fn create(call: &Call, _: Empty, body: VolumeCreation) -> Result<VolumeCha
 
 async fn clone(call: &Call, path: OfVolume, body: Cloning) -> Result<VolumeChange, Failure> {
     let source = match body.snapshot {
+        // The sender may be in another time zone.
+        Some(Name(time))
+            if time.contains(':')
+                && let Err(why) = Second::without_local_zone(&time) =>
+        {
+            return Err(Failure::usage(why));
+        }
         Some(Name(snapshot)) => Source::Snapshot(SnapshotName { volume: path.volume.0, snapshot }),
         None => Source::Volume(path.volume.0),
     };

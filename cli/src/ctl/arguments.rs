@@ -41,8 +41,8 @@ use torus_client::volume_key::KeyArguments;
 use torus_client::volumes::settings::optional;
 pub(crate) use users::{AuditArguments, AuthorityCommand, CredentialsCommand};
 pub(crate) use volumes::{
-    CloneVolume, CreateVolume, SnapshotCommand, SnapshotOrder, Start, VolumeCommand, VolumeFilter,
-    VolumeOrder,
+    Bisect, CloneVolume, CreateVolume, SnapshotCommand, SnapshotOrder, Start, VolumeCommand,
+    VolumeFilter, VolumeOrder,
 };
 
 use super::batch::LabelFilter;

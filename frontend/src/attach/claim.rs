@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use torus_base::poll_until;
 use torus_blockstore::VolumeId;
 use torus_client::Failure;
+use torus_client::clock::{Second, utc};
 use torus_client::name::{SnapshotName, Source};
+use torus_client::volumes::history::second_named;
 use torus_dial::small_file;
 use torus_metadata::Volume;
 use torus_volume::HolderId;
@@ -33,18 +35,21 @@ pub(super) struct Served {
 pub(super) struct Identity {
     volume: u64,
     snapshot: Option<u64>,
+    /// Set for a second of its history.
+    #[serde(default)]
+    pub(super) second: Option<u64>,
 }
 
 impl Identity {
     /// `None` if there is no such snapshot.
     pub(super) fn of(volume: &Volume, source: &Source) -> Option<Self> {
-        let snapshot = match source {
-            Source::Volume(_) => None,
-            Source::Snapshot(name) => {
-                Some(volume.snapshots.iter().find(|it| it.name == name.snapshot)?.id.0)
-            }
-        };
-        Some(Self { volume: volume.id.get(), snapshot })
+        let whole = Self { volume: volume.id.get(), ..Self::default() };
+        let Source::Snapshot(name) = source else { return Some(whole) };
+        if let Some(Second(second)) = second_named(volume, &name.snapshot) {
+            return Some(Self { second: Some(second), ..whole });
+        }
+        let snapshot = volume.snapshots.iter().find(|it| it.name == name.snapshot)?;
+        Some(Self { snapshot: Some(snapshot.id.0), ..whole })
     }
 
     pub(super) fn volume(&self) -> Option<VolumeId> {
@@ -54,6 +59,12 @@ impl Identity {
     /// The name that it has now; `None` if the snapshot was deleted.
     pub(super) fn name(&self, volume: &Volume) -> Option<Source> {
         let name = volume.name.clone();
+        if let Some(second) = self.second {
+            return Some(Source::Snapshot(SnapshotName {
+                volume: name,
+                snapshot: utc(Second(second).ms()),
+            }));
+        }
         let Some(id) = self.snapshot else { return Some(Source::Volume(name)) };
         let snapshot = volume.snapshots.iter().find(|snapshot| snapshot.id.0 == id)?;
         Some(Source::Snapshot(SnapshotName { volume: name, snapshot: snapshot.name.clone() }))

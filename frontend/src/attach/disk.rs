@@ -23,7 +23,7 @@ use crate::exports::info_of;
 /// Limit for the payloads of requests in flight, in bytes.
 const PAYLOADS: u64 = 2 << 20;
 /// Limit for the writes to a snapshot, in bytes.
-const SCRATCH: usize = 1 << 30;
+pub(crate) const SCRATCH: usize = 1 << 30;
 /// How long the kernel may take to notice that a connection was lost.
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 /// How often the size of the volume is checked, and whether requests wait.

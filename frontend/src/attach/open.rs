@@ -117,8 +117,12 @@ impl Attachment {
         name: &Source,
         index: Option<u32>,
     ) -> Result<(Source, Identity), Failure> {
-        let wanted = connection.services.meta.volume_by_name(name.volume()).await?;
-        let wanted = wanted.and_then(|volume| Identity::of(&volume, name));
+        let volume = connection.services.meta.volume_by_name(name.volume()).await?;
+        let wanted = volume.as_ref().and_then(|volume| Identity::of(volume, name));
+        // A time like `now` is another second when it is read again.
+        let exact =
+            wanted.filter(|it| it.second.is_some()).and_then(|it| it.name(volume.as_ref()?));
+        let exact = exact.unwrap_or_else(|| name.clone());
         let Some(device) = &self.device else {
             if let Some(wanted) = wanted {
                 let is_its = |former: &Source| claim::source(former).is_ok_and(|it| it == wanted);
@@ -129,11 +133,11 @@ impl Attachment {
                 }
             }
             // Opening reports that it does not exist.
-            return Ok((name.clone(), wanted.unwrap_or_default()));
+            return Ok((exact, wanted.unwrap_or_default()));
         };
         let held = self.claim.source();
         if wanted == Some(held) {
-            return Ok((name.clone(), held));
+            return Ok((exact, held));
         }
         let holder = match held.volume() {
             Some(id) => connection.services.meta.volume_by_id(id).await?.map(|(_, it)| it),
@@ -142,7 +146,9 @@ impl Attachment {
         let name = name.to_string();
         match holder.and_then(|volume| held.name(&volume)) {
             None => Err(OpenError::Outdated { name }.into()),
-            Some(now) if wanted.is_none() => Ok((now, held)),
+            Some(now) if wanted.is_none_or(|it| it.second.is_some() && held.second.is_some()) => {
+                Ok((now, held))
+            }
             Some(now) => {
                 let (now, device) = (now.to_string(), device.path.clone());
                 Err(Renamed { name, now, device }.into())

@@ -215,7 +215,7 @@ fn commands_on_snapshots_are_understood() {
     check(
         "snapshot create disk@mon log@mon",
         expect![[
-            r#"Snapshot(Create { names: [SnapshotName { volume: "disk", snapshot: "mon" }, SnapshotName { volume: "log", snapshot: "mon" }], limit: RequestLimit { timeout: 30s }, existing: IfNotExists { if_not_exists: false } })"#
+            r#"Snapshot(Create { names: [SnapshotName { volume: "disk", snapshot: "mon" }, SnapshotName { volume: "log", snapshot: "mon" }], as_of: None, limit: RequestLimit { timeout: 30s }, existing: IfNotExists { if_not_exists: false } })"#
         ]],
     );
 }

@@ -52,10 +52,20 @@ Examples:
   torusctl volume set db --history 24h
   torusctl volume history db --from 14:02 --to 14:04
   torusctl volume clone db --as-of 14:03:07 db-before
+  torusctl volume export db@14:03:07 db.img
   torusctl volume rewind db wal --to '10 minutes ago'
 
 A time is like 14:03:07, 'yesterday 23:50', '2027-01-02 14:03', 2027-01-02T13:03:07Z,
 '10 minutes ago' or @1798894987. Without a zone, it is in that of this host.";
+
+const BISECT_EXAMPLES: &str = "\
+Examples:
+  torusctl volume bisect disk --good 'nbdcopy \"$1\" - | grep -qa invoice-4711'
+  torusctl volume bisect db wal --from 13:00 --attach --good './has-table \"$1\" \"$2\"'
+
+The shell runs the command with a writable view of each volume as $1, $2 and so on, and
+with the second in TORUS_SECOND. Its writes are dropped. Exit code 0 means good, 125 that
+it cannot tell, and 1 to 124 bad. Any other ends the search.";
 
 const SNAPSHOT_EXAMPLES: &str = "\
 Examples:
@@ -202,6 +212,9 @@ pub(crate) enum VolumeCommand {
         #[arg(long, value_name = "LENGTH", value_parser = seconds)]
         step: Option<Duration>,
     },
+    /// Find the last second of a history at which a command succeeds.
+    #[command(after_help = BISECT_EXAMPLES)]
+    Bisect(Bisect),
     /// Take volumes back to a second of their history. They must not be in use. This can be undone.
     #[command(after_help = HISTORY_EXAMPLES)]
     Rewind {
@@ -210,6 +223,9 @@ pub(crate) enum VolumeCommand {
         /// They keep what was flushed before this second, and lose what was written from then on.
         #[arg(long, value_name = "TIME")]
         to: Second,
+        /// Give a volume that has grown since the size that it had then.
+        #[arg(long)]
+        shrink: bool,
         #[command(flatten)]
         batch: Batch,
     },
@@ -241,6 +257,9 @@ pub(crate) enum SnapshotCommand {
         /// Snapshots of several volumes show the same moment and have the same name.
         #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
         names: Vec<SnapshotName>,
+        /// Keep this second of the history for good, like 14:03:07 or '10 minutes ago'; see 'volume history'.
+        #[arg(long, value_name = "TIME")]
+        as_of: Option<Second>,
         #[command(flatten)]
         limit: RequestLimit,
         #[command(flatten)]
@@ -299,6 +318,25 @@ pub(crate) enum SnapshotCommand {
         #[command(flatten)]
         batch: Batch,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Bisect {
+    /// Several volumes are tested as of the same second.
+    #[arg(value_name = "VOLUME", required = true)]
+    pub(crate) names: Vec<String>,
+    /// A shell command that succeeds before the damage, and fails after it.
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) good: String,
+    /// The first second to search, from which on the command succeeds [default: the beginning of the history]
+    #[arg(long, value_name = "TIME")]
+    pub(crate) from: Option<Second>,
+    /// The last second to search [default: now]
+    #[arg(long, value_name = "TIME")]
+    pub(crate) to: Option<Second>,
+    /// Give the command devices like /dev/nbd0 in place of NBD URIs. Needs root.
+    #[arg(long)]
+    pub(crate) attach: bool,
 }
 
 #[derive(Debug, Args)]

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 use torus_client::Failure;
+use torus_client::clock::Second;
 use torus_client::cluster::Cluster;
 use torus_client::name::SnapshotName;
 use torus_client::records::volumes::VolumeResult;
@@ -25,8 +26,12 @@ use crate::report::Report;
 
 pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<Report, Failure> {
     match command {
-        SnapshotCommand::Create { names, limit, existing } => {
-            accept_all(cluster, names, *existing, create(cluster, names, limit.timeout).await).await
+        SnapshotCommand::Create { names, as_of, limit, existing } => {
+            let created = match as_of {
+                Some(second) => keep(cluster, names, *second).await,
+                None => create(cluster, names, limit.timeout).await,
+            };
+            accept_all(cluster, names, *existing, created).await
         }
         SnapshotCommand::List { patterns, sort, labels } => {
             list::run(cluster, patterns, *sort, labels).await
@@ -184,6 +189,19 @@ async fn create(
             json,
         ),
     })
+}
+
+async fn keep(
+    cluster: &Cluster,
+    names: &[SnapshotName],
+    second: Second,
+) -> Result<Report, Failure> {
+    let kept = snapshots::create_as_of(cluster, names, second, &Progress::idle()).await?;
+    let list: Vec<String> = names.iter().map(SnapshotName::to_string).collect();
+    let text: String =
+        list.iter().map(|name| format!("Created snapshot {name} as of {second}.\n")).collect();
+    let json = VolumeResult::SecondKept { created: &list, as_of_ms: second.ms() };
+    Ok(Report::new(text, json).with_warnings(kept.warnings))
 }
 
 fn describe(space: Space) -> &'static str {

@@ -1,5 +1,6 @@
 //! `torusctl volume`.
 
+mod bisect;
 mod convert;
 mod create;
 mod history;
@@ -79,8 +80,9 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::History { name, from, to, step } => {
             history::show(cluster, name, Extent { from: *from, to: *to, step: *step }).await
         }
-        VolumeCommand::Rewind { names, to, batch } => {
-            history::rewind(cluster, names, *to, batch).await
+        VolumeCommand::Bisect(arguments) => bisect::run(cluster, arguments).await,
+        VolumeCommand::Rewind { names, to, shrink, batch } => {
+            history::rewind(cluster, names, *to, *shrink, batch).await
         }
         VolumeCommand::Flatten { names, batch } => {
             let volumes = batch.volumes(cluster, names).await?;

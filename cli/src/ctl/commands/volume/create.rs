@@ -47,7 +47,10 @@ pub(super) async fn clone(cluster: &Cluster, arguments: &CloneVolume) -> Result<
     if !value.is_new {
         return Ok(existing(cluster, &value).await?.with_warnings(warnings));
     }
-    let what = if matches!(source, Source::Volume(_)) { "volume" } else { "snapshot" };
+    let what = match source {
+        Source::Snapshot(name) if Second::in_name(&name.snapshot).is_none() => "snapshot",
+        _ => "volume",
+    };
     let text = format!(
         "Created volume {name} of {} as a clone of {source}.\n\
          It shares data with that {what}; 'torusctl volume flatten {name}' copies the data, so \

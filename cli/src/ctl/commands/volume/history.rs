@@ -8,6 +8,7 @@ use torus_client::size::Bytes;
 use torus_client::volumes::history::chart::{self, Chart, Extent, Gap, Step};
 use torus_client::volumes::history::{self, covered_text};
 use torus_client::volumes::warning::Warned;
+use torus_metadata::Volume;
 
 use crate::ctl::batch::{Batch, trial};
 use crate::ctl::progress::Progress;
@@ -88,24 +89,53 @@ pub(super) async fn rewind(
     cluster: &Cluster,
     names: &[String],
     to: Second,
+    shrinks: bool,
     batch: &Batch,
 ) -> Result<Report, Failure> {
     let (volumes, progress) = (batch.volumes(cluster, names).await?, Progress::idle());
     if batch.dry_run {
         let warnings = history::check(&volumes, to)?.warnings;
-        return Ok(trial("rewind", volumes.into_iter().map(|it| it.name)).with_warnings(warnings));
+        let keeps_size = history::keeps_size(cluster, shrinks).await?;
+        let line = |it: &Volume| match keeps_size {
+            true => format!(
+                "Would rewind {} to {to}, and keep its size of {}.\n",
+                it.name,
+                Bytes(it.size)
+            ),
+            false => format!(
+                "Would rewind {} to {to}, and give it the size that it had then.\n",
+                it.name
+            ),
+        };
+        let mut report = trial("rewind", volumes.iter().map(|it| it.name.clone()));
+        (report.text, report.json["to_ms"]) = (volumes.iter().map(line).collect(), to.ms().into());
+        let in_use = volumes
+            .iter()
+            .filter_map(|it| Some(format!("{} must first be closed by {}.", it.name, it.user()?)));
+        report.warnings.extend(in_use);
+        return Ok(report.with_warnings(warnings));
     }
     let Warned { value: ordered, warnings } =
-        history::rewind(cluster, &volumes, to, &progress).await?;
-    let (mut done, mut failure) = (Vec::new(), None);
+        history::rewind_or_shrink(cluster, &volumes, to, shrinks, &progress).await?;
+    let (mut done, mut text, mut failure) = (Vec::new(), String::new(), None);
     for (order, volume) in ordered.iter().zip(&volumes) {
         match order.finish(cluster, &progress).await {
-            Ok(volume) => done.push(volume),
+            Ok(after) => {
+                let sizes = format!(
+                    " Its size has changed from {} to {}.",
+                    Bytes(volume.size),
+                    Bytes(after.size)
+                );
+                text += &format!(
+                    "Rewound volume {} to {to}.{}\n",
+                    after.name,
+                    if after.size == volume.size { "" } else { &sizes }
+                );
+                done.push(after);
+            }
             Err(error) => _ = failure.get_or_insert(error.context(&volume.name)),
         }
     }
-    let mut text: String =
-        done.iter().map(|it| format!("Rewound volume {} to {to}.\n", it.name)).collect();
     text += &history::undo_text(&done);
     let report = Report::new(text, rewound(&done, to)).with_changed(!done.is_empty());
     Ok(Report { failure, ..report.with_warnings(warnings) })

@@ -43,8 +43,7 @@ fn advice(name: &str, left: &LossRecord) -> String {
     let lines = [
         (
             has(|it| it.backup.is_some()),
-            "Data of a standby, of an unfinished restore, of a lost map, or from before a \
-             rollback cannot be repaired in place.\n",
+            "Data of a standby, of an unfinished restore or of a lost map cannot be repaired in place.\n",
         ),
         (true, "To do: restore a whole backup"),
         (has(|it| it.snapshot.is_none()), "; or overwrite the ranges of the volume"),

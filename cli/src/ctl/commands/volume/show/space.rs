@@ -63,6 +63,13 @@ impl Space {
             let all = Bytes(self.snapshots.all);
             lines.push(("Only for snapshots", format!("{all} per copy")));
         }
+        if self.volume.held > 0 {
+            let held = Bytes(self.volume.held);
+            lines.push((
+                "Held",
+                format!("up to {held} per copy, for clones, snapshots and readers of its seconds"),
+            ));
+        }
         if let Some(ratio) = self.volume.write_amplification() {
             lines.push(("Write amplification", format!("{ratio:.2}")));
         }
@@ -96,6 +103,7 @@ mod tests {
             volume: VolumeUsage {
                 cold: 0,
                 history: 0,
+                held: 0,
                 mapped: 6 << 30,
                 saved: 3 << 30,
                 stored: 4 << 30,
