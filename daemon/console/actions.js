@@ -261,6 +261,19 @@ export const cloneAsOf = (volume, ms) =>
   );
 
 /** @type {(volume: Row, ms?: number) => HTMLElement} */
+export const snapshotAsOf = (volume, ms) =>
+  action('Keep', `a second of ${volume.name} as a snapshot`, 'create_snapshot', () =>
+    ask({
+      title: `Keep ${volume.name} as it was`,
+      note: 'The second becomes a snapshot, which stays when the history expires.',
+      fields: [name(), moment('as_of', ms)],
+      commands: it => [['snapshot', 'create', `${volume.name}@${it.name}`, '--as-of', it.as_of]],
+      changes: it => [['POST', `${path(volume)}/snapshots`, it]],
+      outcome: it => `Done. It is as of ${time(it.created_ms)}.`,
+    }),
+  );
+
+/** @type {(volume: Row, ms?: number) => HTMLElement} */
 export const rewind = (volume, ms) =>
   action(
     'Rewind',

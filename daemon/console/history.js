@@ -1,6 +1,6 @@
-// The history of a volume: what was written when. The user picks a second there, and clones the volume or rewinds it.
+// The history of a volume: what was written when. The user picks a second there, and keeps it, clones it or rewinds to it.
 
-import { cloneAsOf, rewind } from './actions.js';
+import { cloneAsOf, rewind, snapshotAsOf } from './actions.js';
 import { choose, here, query } from './address.js';
 import { outdate } from './api.js';
 import { chart } from './chart.js';
@@ -57,6 +57,7 @@ function picker(volume, { covered, step_ms, steps, gaps, history_bytes, warnings
         {},
         button('Refresh', () => outdate(false)),
         at_ms != null && step_ms > 1000 && button('Zoom in', () => zoom(at_ms)),
+        snapshotAsOf(volume, at_ms),
         cloneAsOf(volume, at_ms),
         rewind(volume, at_ms),
       ),

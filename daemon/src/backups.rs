@@ -21,7 +21,8 @@ use torus_blockstore::PeerId;
 use torus_client::address::Address;
 use torus_client::clock::now_ms;
 use torus_client::cluster::Cluster;
-use torus_client::connection::{Connection, owner};
+use torus_client::connection::Connection;
+use torus_client::volumes::opening::options_of;
 use torus_client::volumes::snapshots;
 use torus_client::{Code, Failure};
 use torus_dial::{Access, Caller, Duty, Role};
@@ -73,7 +74,7 @@ pub(crate) fn start(
             global: global.clone(),
             cluster,
         };
-        let options = Options { map_bytes: 16 << 20, ..Options::new(owner("torusd"), now_ms) };
+        let options = Options { map_bytes: 16 << 20, ..options_of("torusd") };
         spawn_local(tend_states(
             Arc::clone(&storage),
             Arc::clone(&metadata),

@@ -1,4 +1,4 @@
-//! Compares the clock of this host with those of the voters, and logs when it is wrong.
+//! Compares the clock of this host with those of the voters, sets the time of the cluster, and logs when this one is wrong.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use futures::future::join_all;
 use tokio::time::sleep;
 use torus_base::{Run, Worker, WorkerError, chain};
 use torus_client::clock::{contradiction, now_ms, utc};
-use torus_metadata::{AdminClient, MetadataService, Queries};
+use torus_metadata::{AdminClient, MetadataService, Queries, cluster_time};
 
 const INTERVAL: Duration = Duration::from_secs(30);
-const FIRST_INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Clocks {
     metadata: Arc<dyn MetadataService>,
@@ -41,12 +41,19 @@ impl Worker for Clocks {
         let group =
             self.metadata.group().await.map_err(|error| WorkerError::Postponed(chain(&error)))?;
         let voters = group.members.iter().filter(|it| it.votes && it.address != self.own);
-        let asked = voters.map(|voter| AdminClient::own_status(&voter.address));
-        let answers = join_all(asked).await.into_iter().flatten();
-        // Old versions do not say it.
-        let others = answers.map(|status| status.clock_ms).filter(|clock_ms| *clock_ms > 0);
+        let asked = voters.map(|voter| behind_ms(&voter.address));
+        let mut offsets = Vec::from_iter(join_all(asked).await.into_iter().flatten());
         let now = now_ms();
-        let contradiction = contradiction(now, others.chain([now]).collect());
+        let clocks = offsets.iter().map(|it| now.saturating_add_signed(*it));
+        let contradiction = contradiction(now, clocks.chain([now]).collect());
+        // All daemons take the middle one of the same clocks, so their clients agree.
+        let voters = Vec::from_iter(group.members.iter().filter(|it| it.votes));
+        offsets.extend(voters.iter().any(|it| it.address == self.own).then_some(0));
+        if 2 * offsets.len() <= voters.len() {
+            return Err(WorkerError::postponed("too few voters say their time"));
+        }
+        offsets.sort_unstable();
+        cluster_time::lead(offsets[(offsets.len() - 1) / 2]);
         match contradiction {
             Some(usual) if !was_wrong => tracing::warn!(
                 "the clock of this host says {}, and those of other peers {}: correct the wrong one",
@@ -59,4 +66,12 @@ impl Worker for Clocks {
         self.was_wrong = Some(contradiction.is_some());
         Ok(())
     }
+}
+
+/// How far the clock of this host is certainly behind that of a daemon. `None` if that does not say its time.
+async fn behind_ms(address: &str) -> Option<i64> {
+    let before = now_ms();
+    let other =
+        AdminClient::own_status(address).await.ok().map(|it| it.clock_ms).filter(|it| *it > 0)?;
+    other.checked_signed_diff(other.clamp(before.min(now_ms()), now_ms().max(before)))
 }

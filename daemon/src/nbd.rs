@@ -9,14 +9,13 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use torus_client::Failure;
-use torus_client::clock::now_ms;
-use torus_client::connection::{Connection, owner};
+use torus_client::connection::Connection;
+use torus_client::volumes::opening::options_of;
 use torus_frontend::exports::VolumeExports;
 use torus_frontend::nbd_address::{self, NbdAddress};
 use torus_frontend::nbd_security::NbdSecurity;
 use torus_metadata::{GlobalMetadata, MemberState};
 use torus_nbd::{ListenError, Listener, Server, ServerOptions, Tls};
-use torus_volume::Options;
 
 use crate::port;
 use crate::storage::{Storage, settings};
@@ -51,7 +50,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let connection = Connection::over(storage.view.clone(), global, storage.server());
-    let options = Options::new(owner("torusd"), now_ms);
+    let options = options_of("torusd");
     let exports = VolumeExports::new(connection.services.clone(), &[], options);
     let limits = ServerOptions { tls: port.tls, ..ServerOptions::default() };
     Server::serve(port.listener, Arc::new(exports), stop, limits).await;

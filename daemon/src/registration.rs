@@ -47,11 +47,23 @@ impl PeerOptions {
         let registration = Peer::new(id, address, zone, size_blocks);
         let peers = answered(async || metadata.peers().await).await?;
         let former = peers.iter().find(|peer| peer.id == id);
+        let known = former.and_then(|former| former.site.as_ref());
+        // A class stays, so that no data moves because a new kernel or hypervisor describes the disk differently.
+        let class = self.class.as_ref().or(former.and_then(Peer::class)).cloned();
+        let site = self.site.clone().map(|site| Site { class: class.or(site.class), ..site });
         if let Some(former) = former
             && (&former.address, &former.zone, former.size_blocks)
                 != (&self.address, &self.zone, size_blocks)
         {
             self.check_unique(cluster, former, &peers).await?;
+            // By its machine, the metadata tells a disk that was moved from a host that has a new address.
+            if let Some((site, known)) =
+                site.as_ref().zip(known).filter(|(it, known)| it.machine != known.machine)
+            {
+                let site = Site { machine: site.machine.clone(), ..known.clone() };
+                let describe = Command::DescribePeer { peer: id, site };
+                answered(async || metadata.execute(describe.clone()).await).await?;
+            }
             // The ring comes first: after a crash in between, the old registration leads here again.
             let change = |ring: &mut Ring| follow(ring, former, &registration);
             change_ring(
@@ -63,10 +75,6 @@ impl PeerOptions {
         }
         let register = Command::RegisterPeer(registration.clone());
         answered(async || metadata.execute(register.clone()).await).await?;
-        let known = former.and_then(|former| former.site.as_ref());
-        // A class stays, so that no data moves because a new kernel or hypervisor describes the disk differently.
-        let class = self.class.as_ref().or(former.and_then(Peer::class)).cloned();
-        let site = self.site.clone().map(|site| Site { class: class.or(site.class), ..site });
         if let Some(site) = site.filter(|site| Some(site) != known) {
             tokio::spawn(site::record(Arc::clone(metadata), id, site));
         }

@@ -12,7 +12,7 @@ use crate::claims::NAMESPACE;
 use crate::{claim_name, names};
 
 /// The provisioner adds keys that begin like this, with `--extra-create-metadata`.
-const ADDED: &str = "csi.storage.k8s.io/";
+pub(super) const ADDED: &str = "csi.storage.k8s.io/";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Parameters {
@@ -152,7 +152,7 @@ mod tests {
             replication=0 compress=true []
             the parameter compress is "zstd": write "true" or "false"
             replication=0 [Label("claim", "db")]
-            there is no parameter "replicas"; a storage class can have replication, iops, bandwidth, burst, compress, class, coldClass, coldCode, coldAfter, home, history, encrypted, snapshots, backups, backupStore, at
+            there is no parameter "replicas"; a storage class can have replication, iops, bandwidth, burst, compress, class, coldClass, coldCode, coldAfter, home, history, historyMin, historyBudget, encrypted, snapshots, backups, backupStore, at
             the parameter replication is "0"; write it like "3"
             replication=0 encrypted []
             the parameter backupStore needs backups, and at needs that or snapshots

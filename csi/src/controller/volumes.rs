@@ -3,19 +3,23 @@
 //! One command creates a volume with all its settings, and with a label that says which request it answers. So there is
 //! never half a volume, and a repeated request is told from another one with the same name.
 
+use reqwest::Method;
 use tonic::Status;
 use torus_blockstore::VolumeId;
 use torus_client::backups::schedules::{NewSchedules, propose};
+use torus_client::clock::Second;
 use torus_client::text::count;
 use torus_client::volumes::creation::NewVolume;
 use torus_client::volumes::deletion;
+use torus_client::volumes::history::Ordered;
 use torus_client::volumes::layers::Layers;
 use torus_client::volumes::operations::{self, Created, Creation, Origin};
 use torus_client::volumes::rules::too_few_hosts;
 use torus_client::volumes::warning::Warned;
 use torus_metadata::{Command, FeatureLevel, HomePolicy, Queries, Snapshot, Volume, VolumeSetting};
 
-use super::parameters::{Parameters, attributes};
+use super::api::Api;
+use super::parameters::{ADDED, Parameters, attributes};
 use super::{Controller, deleted, log_warnings};
 use crate::wire::source::Kind;
 use crate::{
@@ -24,6 +28,8 @@ use crate::{
 
 /// The label with the digest of the request.
 const REQUEST: &str = "csi-request";
+/// The annotation of a claim that is to have the content which its source had at that time.
+const AS_OF: &str = "csi.torus/as-of";
 
 impl Controller {
     pub(super) async fn create_volume(
@@ -69,6 +75,10 @@ impl Controller {
                 self.provision(&request, sizes, parameters, source).await?
             }
         };
+        if volume.replay().is_some() {
+            let made = Ordered::of_clone(&volume).finish(&self.cluster, &()).await;
+            made.map_err(|it| Status::unavailable(it.line()))?;
+        }
         // After a final status, the provisioner would take the volume for not created.
         propose(&self.cluster, Some(volume.id), &schedules)
             .await
@@ -97,13 +107,17 @@ impl Controller {
             settings.insert(0, VolumeSetting::Home(HomePolicy::Follow));
         }
         let layers = Layers { replication: parameters.replication, ..Layers::default() };
-        let (size, origin) = match source {
-            Some(source) => {
+        let past = self.past_of(source, request, &parameters).await?;
+        let (size, origin) = match (source, &past) {
+            (_, Some((volume, second))) => {
+                (sizes.choose(Some(volume.size))?, Origin::AsOf(volume, *second))
+            }
+            (Some(source), None) => {
                 let (volume, snapshot) =
                     self.snapshot_of(source, &request.name, sizes, &parameters).await?;
                 (sizes.choose(Some(snapshot.size))?, Origin::Snapshot(volume, snapshot.id))
             }
-            None => {
+            (None, None) => {
                 let usage = Usage::of(request.capabilities.first(), FileSystem::default())?;
                 let size = usage
                     .file_system
@@ -131,6 +145,39 @@ impl Controller {
         Err(Status::failed_precondition(format!(
             "the class has replication {copies}, but Torus stores blocks on {hosts}: use a class with fewer copies"
         )))
+    }
+
+    /// The source and the second, if the claim asks for a time. The provisioner does not pass its annotations on.
+    async fn past_of(
+        &self,
+        source: Option<&Kind>,
+        request: &wire::NewVolume,
+        class: &Parameters,
+    ) -> Result<Option<(Volume, Second)>, Status> {
+        let [namespace, name] =
+            ["namespace", "name"].map(|key| request.parameters.get(&format!("{ADDED}pvc/{key}")));
+        let (Some(namespace), Some(name), Some(api)) = (namespace, name, Api::of_pod()?) else {
+            return Ok(None);
+        };
+        let claim = api
+            .request(
+                Method::GET,
+                &format!("namespaces/{namespace}/persistentvolumeclaims/{name}"),
+                None,
+            )
+            .await;
+        let claim = claim.map_err(|it| Status::unavailable(it.line()))?;
+        let Some(time) = claim["metadata"]["annotations"][AS_OF].as_str() else { return Ok(None) };
+        let wrong = |why: &str| {
+            Status::invalid_argument(format!("the annotation {AS_OF} is {time:?}: {why}"))
+        };
+        let Some(Kind::Volume(handle)) = source else {
+            return Err(wrong("the dataSource must be a claim"));
+        };
+        let second = Second::without_local_zone(time).map_err(|why| wrong(&why))?;
+        let volume = self.volume(self.id_of(&handle.id).await?).await?;
+        self.check_source(&volume, class).await?;
+        Ok(Some((volume, second)))
     }
 
     /// The snapshot that the clone with this name is made of.

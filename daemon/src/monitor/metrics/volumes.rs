@@ -1,5 +1,6 @@
 //! Metrics of all volumes.
 
+use torus_client::clock::Second;
 use torus_client::status::load::sum;
 use torus_client::status::overview::Store;
 use torus_metadata::{Operation, Reading, Volume};
@@ -56,6 +57,7 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
         );
 
     add_states(metrics, sample);
+    add_histories(metrics, sample);
     let requests = all().filter_map(|it| Some((it, total(it)?))).flat_map(|(volume, total)| {
         Operation::NAMED
             .map(|(operation, name)| ([volume.name.clone(), name.to_owned()], total[operation]))
@@ -71,7 +73,11 @@ pub(super) fn add(metrics: &mut Metrics, sample: Option<&Sample>) {
             (it.latency.count() > 0).then_some(it.latency)
         });
 
-    let labels = all().flat_map(|it| {
+    add_labels(metrics, all());
+}
+
+fn add_labels<'a>(metrics: &mut Metrics, volumes: impl Iterator<Item = &'a Volume>) {
+    let labels = volumes.flat_map(|it| {
         it.labels.iter().map(|(key, value)| ([&it.name, key, value].map(String::clone), ()))
     });
     metrics.each(["volume", "key", "value"], labels).add(
@@ -95,4 +101,21 @@ fn add_states(metrics: &mut Metrics, sample: Option<&Sample>) {
         .add_known("volume_hosts_may_fail", "How many more hosts may fail while it works", |it| {
             it.may_fail().map(|hosts| hosts as u64)
         });
+}
+
+fn add_histories(metrics: &mut Metrics, sample: Option<&Sample>) {
+    let metadata = sample.and_then(Sample::store).map(|it| &it.metadata);
+    let volumes = metadata.iter().flat_map(|it| &it.volumes).filter(|it| it.history.is_some());
+    metrics
+        .each(["volume"], volumes.map(|it| ([it.name.clone()], it)))
+        .add_known(
+            "volume_history_oldest_timestamp_seconds",
+            "The first second that its history covers",
+            |it| Some(*it.covered(Second::now().0).first()?.start()),
+        )
+        .add_known(
+            "volume_history_bytes",
+            "What its history keeps beside its data, per copy",
+            |it| Some(it.history_bytes(metadata?.global.block_size)),
+        );
 }

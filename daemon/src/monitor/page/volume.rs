@@ -124,7 +124,7 @@ impl<'a> VolumeRow<'a> {
             size: volume.size,
             used: store.metadata.used(volume),
             snapshots: volume.listed_snapshots().count(),
-            protected: volume.snapshots.iter().find(|it| it.is_protected).map(|it| &*it.name),
+            protected: volume.listed_snapshots().find(|it| it.is_protected).map(|it| &*it.name),
             parent: volume.parent.as_ref().map(|it| it.volume.get()),
             mirror: volume.mirror.as_deref(),
             client: load.in_use_by,

@@ -211,8 +211,14 @@ sub volume_qemu_snapshot_method(@) { return 'storage' }
 # Proxmox mounts a container's snapshot without replaying its journal (PVE/LXC.pm of pve-container).
 sub volume_snapshot_needs_fsfreeze(@) { return 1 }
 
+# With TORUS_AS_OF, it keeps that time of the history. One process takes the snapshots of all disks of a guest.
 sub volume_snapshot($class, $config, $storage, $name, $snapshot, @) {
-    torusctl(qw(snapshot create), volume($storage, $name, $snapshot));
+    state %seconds;
+    my ($time) = ($ENV{TORUS_AS_OF} // '') =~ /(.+)/s;
+    # A time like '10 minutes ago' must be the same second for each disk.
+    my @as_of = defined($time) ? ('--as-of=' . ($seconds{$time} // $time)) : ();
+    my $result = torusctl(qw(snapshot create), volume($storage, $name, $snapshot), @as_of);
+    $seconds{$time} //= '@' . $result->{as_of_ms} / 1000 if defined($time);
     return;
 }
 
