@@ -38,6 +38,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("sacrifices", Part::Sacrifices),
     ("faults", Part::Faults),
     ("ledger", Part::Ledger),
+    ("holds", Part::Holds),
 ];
 
 /// Each archive in `tests/golden/coded`.
@@ -71,6 +72,7 @@ enum Part {
     Sacrifices,
     Faults,
     Ledger,
+    Holds,
 }
 
 type Check = fn(&Archive);
@@ -97,6 +99,7 @@ const CHECKS: &[(Part, Check)] = &[
     (Part::Sacrifices, check_sacrifices),
     (Part::Faults, check_faults),
     (Part::Ledger, check_ledger),
+    (Part::Holds, check_holds),
 ];
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -298,6 +301,11 @@ fn check_ledger(archive: &Archive) {
     assert!(answer.stdout.contains("wrong or expired"), "{answer}");
 }
 
+fn check_holds(archive: &Archive) {
+    archive.holds("held@kept", &lines("first", WHOLE));
+    archive.says("--json volume info journal", "\"history_min_ms\": 3600000");
+}
+
 fn check_states(archive: &Archive) {
     archive.says("status", "Cluster   golden");
     archive.says("--json notify list", "ntfy");
@@ -324,6 +332,7 @@ fn check_history(archive: &Archive) {
     assert_eq!(written, 2 * WHOLE as u64, "{history}");
     archive.ctl(&format!("volume clone journal then --as-of {}", archive.read("as-of"))).success();
     archive.holds("then", &lines("second", WHOLE));
+    archive.holds(&format!("journal{}", archive.read("as-of").trim()), &lines("second", WHOLE));
 }
 
 fn golden() -> PathBuf {

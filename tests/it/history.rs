@@ -1,5 +1,7 @@
 //! Volumes with a history can be cloned as they were at any second, and rewound.
 
+mod seconds;
+
 use std::fs;
 use std::time::{Duration, SystemTime};
 
@@ -45,6 +47,7 @@ fn wait_for_history(cluster: &Cluster, volume: &str) {
 fn assert_was(cluster: &Cluster, second: &str, mebibytes: usize, letter: &str) {
     cluster.ctl_line(&format!("volume clone db --as-of {second} then")).success();
     cluster.assert_filled("then", mebibytes, letter);
+    cluster.assert_filled(&format!("db{second}"), mebibytes, letter);
     cluster.ctl_line("volume delete then --now").success();
 }
 
@@ -77,7 +80,7 @@ fn each_second_is_kept_across_failovers_resizes_and_rewinds() {
     states.push((next_second(), 6, "d"));
     client.trim(0, 6 << 20).unwrap();
     write(&mut client, 6, "e");
-    let rewind = format!("volume rewind db --to {}", states[0].0);
+    let rewind = format!("volume rewind db --shrink --to {}", states[0].0);
     assert_refused(&cluster.ctl_line(&rewind), FAILURE, "in use");
     next_second();
     let history = cluster.ctl_json(&["volume", "history", "db"]);
@@ -235,6 +238,8 @@ fn check_overwriting(mut cluster: Cluster) {
     let history = cluster.ctl_json(&["volume", "history", "db"]);
     let first = history["covered"][0]["first_ms"].as_u64().expect("a covered second");
     assert_was(&cluster, &format!("@{}", first / 1000), 16, "a");
+    assert!(cluster.ctl_line("events").stdout.contains("the history of volume db gave up"));
+    assert_eq!(cluster.ctl_json(&["volume", "history", "quiet"])["shortened"], false);
     assert!(history["gaps"][0]["written"].as_u64() > Some(64 << 20), "{history}");
     assert_eq!(cluster.ctl_json(&["volume", "set", "db", "--history", "1h"])["changed"], true);
 }
@@ -293,28 +298,61 @@ fn a_replay_says_why_it_waits_and_outlives_its_command() {
 }
 
 #[test]
-fn a_rewind_can_be_undone_at_once_after_a_clock_was_ahead() {
-    for offset in ["+10m", "+20d"] {
+fn a_client_with_a_wrong_clock_dates_its_writes_by_the_cluster() {
+    for (offset, side) in [("+20d", "ahead"), ("-2h", "behind")] {
         let options = ClusterOptions { daemons: 1, replication: 1, ..Default::default() };
         let mut cluster = Cluster::start(&ClusterOptions { has_clocks: true, ..options });
-        let second = write_twice(&mut cluster);
+        let first = write_twice(&mut cluster);
         cluster.set_clock(None, offset);
         let server = cluster.serve("db");
         write(&mut server.connect().unwrap(), 1, "c");
+        let second = next_second();
+        write(&mut server.connect().unwrap(), 1, "d");
+        wait_until("the client is named", BOUND, || match cluster.ctl_line("status").stdout {
+            status if status.contains("the clock of the client") && status.contains(side) => Ok(()),
+            status => Err(status),
+        });
         server.stop();
         cluster.set_clock(None, "+0");
-        next_second();
-        let rewound = cluster.ctl_json(&["volume", "rewind", "db", "--to", &second]);
+        assert_was(&cluster, &second, 1, "c");
+        let rewound = cluster.ctl_json(&["volume", "rewind", "db", "--to", &first]);
         cluster.assert_filled("db", 1, "a");
-        // A writer corrects a time that is still far ahead.
-        let server = cluster.serve("db");
-        write(&mut server.connect().unwrap(), 1, "d");
-        server.stop();
         cluster
             .ctl(&["volume", "rewind", "db", "--to", rewound["undo"].as_str().unwrap()])
             .success();
-        cluster.assert_filled("db", 1, "c");
+        cluster.assert_filled("db", 1, "d");
     }
+}
+
+#[test]
+fn a_rewind_keeps_the_size_of_a_volume_that_has_grown() {
+    let mut cluster = single();
+    let second = write_twice(&mut cluster);
+    cluster.ctl_line("volume resize db 2MiB").success();
+    let rewind = format!("volume rewind db --to {second}");
+    let trial = cluster.ctl_line(&format!("{rewind} --dry-run")).success().stdout;
+    assert!(trial.contains("db to 20") && trial.contains("keep its size of 2.0 MiB"), "{trial}");
+    cluster.ctl_line(&rewind).success();
+    assert_eq!(cluster.info("db")["size"], 2 * MIB);
+    let shrunk = cluster.ctl_line(&format!("{rewind} --shrink")).success().stdout;
+    assert!(shrunk.contains("from 2.0 MiB to 1.0 MiB"), "{shrunk}");
+    cluster.assert_filled("db", 1, "a");
+}
+
+#[test]
+fn writes_fail_before_the_minimum_gives_way_and_its_seconds_open_on_the_full_cluster() {
+    let mut cluster = single();
+    cluster.ctl_line("volume create db 16MiB --history 2h --history-min 1h").success();
+    let server = cluster.serve("db");
+    wait_for_history(&cluster, "db");
+    let mut client = server.connect().unwrap();
+    write(&mut client, 16, "a");
+    let second = next_second();
+    let refused =
+        (0..512).find(|at| client.write_through(at % 16 * MIB as u64, &vec![b'x'; MIB]).is_err());
+    assert!(refused.is_some(), "the history has given way");
+    cluster.assert_filled(&format!("db{second}"), 16, "a");
+    assert_eq!(cluster.ctl_json(&["volume", "history", "db"])["shortened"], false);
 }
 
 #[test]

@@ -94,6 +94,22 @@ subtest names => sub {
     refused(qr/only raw/, alloc_image => 'pve', {}, 102, 'qcow2', undef, 4);
 };
 
+subtest 'a second of the history' => sub {
+    my @disks = (allocate(109), allocate(109));
+    torusctl(qw(volume set --history 1h), map { "pve.$_" } @disks);
+    io('write -P 1 0 1M', $_) for @disks;
+    sleep(2);
+    local $ENV{TORUS_AS_OF} = 'now';
+    for my $disk (@disks) {
+        io('write -P 2 0 1M', $disk) if $disk ne $disks[0];
+        plugin->volume_snapshot({}, 'pve', $disk, 'then');
+        io('read -P 1 0 1M', $disk, 'then');
+    }
+    plugin->volume_snapshot_rollback({}, 'pve', $disks[1], 'then');
+    io('read -P 1 0 1M', $disks[1]);
+    plugin->free_image('pve', {}, $_) for @disks;
+};
+
 subtest snapshots => sub {
     my $disk = allocate(103);
     is(plugin->volume_qemu_snapshot_method('pve', {}, $disk), 'storage');

@@ -198,3 +198,10 @@ fn a_history_that_was_shortened_gets_more_room() {
         cluster.torusctl(command(message, "volume set")).success();
     });
 }
+
+#[test]
+fn a_budget_that_leaves_no_room_is_lowered() {
+    let cluster = &mut start(&[1], 1);
+    cluster.torusctl("volume create db 4MiB --history 1h --history-budget 1GiB").success();
+    follow_command(cluster, "history-at-risk", "volume set");
+}

@@ -103,6 +103,28 @@ fn damaged_data_is_repaired_from_a_backup() {
 }
 
 #[test]
+fn a_history_whose_lost_page_is_not_in_the_last_backup_is_given_up() {
+    let cluster = &mut start(&[1], 1);
+    let nas = Nas::new();
+    cluster.torusctl(&nas.add()).success();
+    cluster.torusctl("volume create db 1MiB --history 1h").success();
+    let server = cluster.serve("db");
+    let mut client = server.connect().unwrap();
+    // The second backup replaces the snapshot of the first.
+    for letter in *b"ab" {
+        client.write_through(0, &vec![letter; 1 << 20]).unwrap();
+        cluster.torusctl("backup create db").success();
+    }
+    damage_page(cluster, b'a');
+    assert_eq!(cluster.torusctl("scrub").code, 1);
+    follow(cluster, "history-damaged", "--history off", |cluster, message| {
+        let repair = cluster.torusctl(command(message, "volume repair")).success();
+        assert!(repair.stderr.contains("seconds of the history stay lost"), "{repair}");
+        cluster.torusctl(command(message, "volume set")).success();
+    });
+}
+
+#[test]
 fn lost_pieces_are_repaired_from_a_backup() {
     let cluster = &mut start(&[1, 2, 3], 2);
     let _nas = fill_and_back_up(cluster);

@@ -93,3 +93,29 @@ fn a_restore_is_unavailable_while_its_store_is_gone() {
     });
     assert_eq!(cluster.ctl_line("health").code, 2);
 }
+
+#[test]
+fn a_repair_after_a_rewind_mends_the_volume_and_its_history() {
+    let nas = Nas::new();
+    let mut cluster = nas.cluster(1);
+    cluster.ctl_line("volume create db 1MiB --history 1h --replication 1 --home follow").success();
+    let server = cluster.serve("db");
+    server.connect().unwrap().write_through(0, &[b'a'; 1 << 20]).unwrap();
+    let first = crate::history::next_second();
+    json(&cluster, "backup create db");
+    server.connect().unwrap().write_through(0, &[b'b'; PAGE]).unwrap();
+    server.stop();
+    cluster.ctl_line(&format!("volume rewind db --to {first}")).success();
+    damage_page(&cluster, b'a');
+    assert_eq!(cluster.ctl_line("scrub").code, 1);
+    cluster.ctl_line("volume repair db").success();
+    cluster.ctl_line("scrub").success();
+    for name in ["db".to_owned(), format!("db{first}")] {
+        cluster.assert_filled(&name, 1, "a");
+    }
+
+    cluster.ctl_line("volume delete db --force --now").success();
+    cluster.ctl_line("backup restore --all --wait").success();
+    let restored = cluster.info("db");
+    assert!(restored["home"] == "follow" && restored["history_ms"] == 3_600_000, "{restored}");
+}

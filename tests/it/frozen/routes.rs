@@ -19,6 +19,7 @@ const WITHOUT_ROUTE: &[(&[&str], &str)] = &[
     (&["backup offline"], "works without a cluster"),
     (&["init"], "runs before there are credentials"),
     (&["volume export", "volume set-key"], "needs files or keys that only this host has"),
+    (&["volume bisect"], "runs a command on this host"),
     (&["console", "login"], "a token must not be able to get itself a longer one"),
     (&["authority"], "makes the new key on this host, and ends all tokens"),
     (&["wait", "backup wait", "watch"], "only waits; poll the health, the job or the events"),

@@ -99,6 +99,8 @@ fn history(answers: &Answers) {
     crate::history::next_second();
     site.script("volume history disk");
     site.record_as("torusctl volume clone --as-of", "volume clone disk then --as-of now");
+    site.record_as("torusctl snapshot create --as-of", "snapshot create disk@kept --as-of now");
+    site.script("volume bisect disk --good true");
     site.script("volume rewind disk --to now");
 }
 

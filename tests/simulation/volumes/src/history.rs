@@ -1,4 +1,4 @@
-//! Clones volumes as they were at random seconds, and rewinds them. Meanwhile an operator changes their histories, the
+//! Opens and clones volumes as they were at random seconds, and rewinds them. Meanwhile an operator changes their histories, the
 //! clock is set wrong, and the peer that replays the log is killed.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use torus_metadata::{
     Volume, VolumeSetting,
 };
 use torus_simulation::Chance;
-use torus_volume::{OpenError, replay, rewind};
+use torus_volume::{OpenError, open_second, replay, rewind};
 
 use super::cluster::{Client, Cluster, Tracked};
 use super::oracle::Snapshot;
@@ -107,10 +107,8 @@ async fn replay_all(cluster: &Cluster) {
                     continue;
                 }
             };
-            // Its log may have been given up.
             let source = cluster.volumes().await.into_values().find(|it| it.id == order.source);
-            let is_shortened = context.swarm.histories.is_some_and(|it| it.are_shortened);
-            if source.is_some() && !is_shortened && !context.swarm.full {
+            if source.is_some() && !context.swarm.full {
                 context.trace.violation(format!("{} cannot be replayed: {why}", volume.name));
             }
         }
@@ -176,30 +174,52 @@ async fn check_clone(cluster: &Cluster, tracked: &Tracked, chance: &Chance) -> R
     else {
         return Ok(());
     };
-    let name = format!("{}-{}", expected.name, trace.now_ms());
-    if let Err(error) = cluster.execute(clone_as_of(&volume, second, &name)).await {
-        // Like any new volume, it is refused if peers have left that the layout of its source needs.
-        let ring = cluster.present_ring().await.ok_or("there is no ring")?;
-        return match (error, ring.check_classes(&volume.classes, volume.copies(&ring), None)) {
-            (Error::Refused(refusal), Err(shortage)) if refusal == shortage => Ok(()),
-            (error, _) => Err(chain(&error)),
-        };
-    }
-    while cluster.volumes().await.get(&name).is_some_and(|it| it.replay().is_some()) {
-        sleep(Duration::from_millis(100)).await;
-    }
     let client = cluster.maintainer(tracked.host + 1);
-    let clone = client.open(&name).await.map_err(|it| chain(&it))?;
-    let checked = match read_whole(&clone, tracked.history.sectors()).await {
+    let past = if chance.percent(50) {
+        open_second(&client.services, &volume, second, &client.options).await
+    } else {
+        let name = format!("{}-{}", expected.name, trace.now_ms());
+        if !make_clone(cluster, &volume, second, &name).await? {
+            return Ok(());
+        }
+        client.open(&name).await
+    };
+    let past = past.map_err(|it| chain(&it))?;
+    // Its log must stay, although it may expire or give way meanwhile.
+    if chance.percent(30) {
+        sleep(chance.millis(0..20_000)).await;
+    }
+    let checked = match read_whole(&past, tracked.history.sectors()).await {
         Ok(found) => expected.check(found),
         Err(Failure::Wrong(what)) => Err(what),
         Err(Failure::Error(error)) => return Err(chain(&error)),
     };
-    match checked {
-        Ok(()) => trace.sometimes("a clone from a history had the right content"),
-        Err(what) => trace.violation(format!("{}: a clone: {what}", tracked.name)),
+    match (checked, past.taken_ms()) {
+        (Ok(()), None) => trace.sometimes("a clone from a history had the right content"),
+        (Ok(()), Some(_)) => trace.sometimes("a second of a history had the right content"),
+        (Err(what), _) => trace.violation(format!("{}: a clone: {what}", tracked.name)),
     }
-    clone.close().await.map_err(|it| chain(&it))
+    past.close().await.map_err(|it| chain(&it))
+}
+
+/// Like any new volume, a clone is refused if peers have left that the layout of its source needs. Then it returns `false`.
+async fn make_clone(
+    cluster: &Cluster,
+    volume: &Volume,
+    second: u64,
+    name: &str,
+) -> Result<bool, String> {
+    if let Err(error) = cluster.execute(clone_as_of(volume, second, name)).await {
+        let ring = cluster.present_ring().await.ok_or("there is no ring")?;
+        return match (error, ring.check_classes(&volume.classes, volume.copies(&ring), None)) {
+            (Error::Refused(refusal), Err(shortage)) if refusal == shortage => Ok(false),
+            (error, _) => Err(chain(&error)),
+        };
+    }
+    while cluster.volumes().await.get(name).is_some_and(|it| it.replay().is_some()) {
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(true)
 }
 
 async fn delete_clones(cluster: &Cluster) {
