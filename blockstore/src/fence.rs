@@ -21,7 +21,8 @@
 //! |     28 |    4 | crc     | CRC-32 (IEEE) of all before it  |
 //!
 //! Each record is synced before the next is written, so a crash can tear only the last one. It was
-//! not acknowledged and is dropped. Any other invalid record is corruption.
+//! not acknowledged and is dropped. Any other invalid record is corruption. So raises that wait
+//! together are not appended: the file is replaced, which takes two syncs for any number of them.
 //!
 //! With a lost epoch two writers could write at once. So if the file is corrupt or missing, the table is *incomplete*, and
 //! accepts no raises until it has [learnt](FenceTable::learn) the epochs from the metadata. Only then is a file written, so
@@ -48,12 +49,18 @@ const HEADER: SmallFile<[u8; 16]> = SmallFile::new(b"TORUSFNC", 1);
 const LEN: usize = 32;
 /// Largest file that is read, in bytes: enough for 32 million volumes.
 const LIMIT: usize = 1 << 30;
+/// The most epochs that are appended at a time, each with a sync of its own.
+const APPENDED_MAX: usize = 2;
+/// The file is replaced when it has this many more records than there are volumes.
+const OUTDATED_MAX: u64 = 4096;
 
 /// The highest epoch of each volume.
 pub struct FenceTable {
     fences: Mutex<BTreeMap<VolumeId, VolumeFence>>,
     /// Notified when an admission ends.
     admission_ended: Condvar,
+    /// The epochs that wait for the log. No write of an older one is in progress.
+    waiting: Mutex<BTreeMap<VolumeId, Epoch>>,
     log: Mutex<Log>,
 }
 
@@ -124,7 +131,12 @@ impl FenceTable {
 
     fn at(place: Option<(Arc<dyn Disk>, PathBuf)>) -> Self {
         let log = Log { place, file: None, records: 0, poisoned: false };
-        Self { fences: Mutex::default(), admission_ended: Condvar::new(), log: Mutex::new(log) }
+        Self {
+            fences: Mutex::default(),
+            admission_ended: Condvar::new(),
+            waiting: Mutex::default(),
+            log: Mutex::new(log),
+        }
     }
 
     /// Whether the table is complete. One that lost its file must first [learn](Self::learn) all epochs and be stored.
@@ -143,12 +155,33 @@ impl FenceTable {
 
     /// Writes the whole table to a new file. It counts as complete from then on.
     pub fn store(&self) -> Result<(), Error> {
+        self.log()?.replace(&self.durable())
+    }
+
+    /// The volumes that have a fence.
+    pub fn volumes(&self) -> Vec<VolumeId> {
+        self.fences.lock().keys().copied().collect()
+    }
+
+    /// Removes the fences of volumes that were deleted for good.
+    pub fn forget(&self, deleted: &[VolumeId]) -> Result<(), Error> {
         let mut log = self.log()?;
+        log.check_complete()?;
+        let mut fences = self.fences.lock();
+        for volume in deleted {
+            // A raise may be waiting for an admission.
+            if fences.get(volume).is_some_and(|fence| fence.admitted.is_empty()) {
+                fences.remove(volume);
+            }
+        }
+        drop(fences);
+        log.replace(&self.durable())
+    }
+
+    fn durable(&self) -> BTreeMap<VolumeId, Epoch> {
         let fences = self.fences.lock();
         let raised = fences.iter().filter(|(_, fence)| fence.durable > Epoch(0));
-        let epochs = raised.map(|(&volume, fence)| (volume, fence.durable)).collect();
-        drop(fences);
-        log.replace(&epochs)
+        raised.map(|(&volume, fence)| (volume, fence.durable)).collect()
     }
 
     /// Renames the file within its directory. Does nothing while the file is lost.
@@ -206,16 +239,52 @@ impl FenceTable {
     /// Durably rejects all epochs of `volume` below `epoch`. Returns the highest known epoch: if it
     /// is higher than `epoch`, the caller itself is fenced.
     pub fn raise(&self, volume: VolumeId, epoch: Epoch) -> Result<Epoch, Error> {
-        self.log()?.check_complete()?;
         // The log is not locked here, so that a slow write of this volume does not delay the raises
         // of others.
         let newest = self.reject_older(volume, epoch);
-        let mut log = self.log()?;
+        self.waiting.lock().insert(volume, newest);
+        let log = self.log();
+        let mut raised = {
+            let mut waiting = self.waiting.lock();
+            waiting.remove(&volume);
+            waiting.retain(|volume, epoch| !self.is_raised(*volume, *epoch));
+            waiting.clone()
+        };
+        let mut log = log?;
+        log.check_complete()?;
         if !self.is_raised(volume, newest) {
-            log.append(volume, newest)?;
-            self.fences.lock().entry(volume).or_default().durable = newest;
+            raised.insert(volume, newest);
+            self.write(&mut log, raised, (volume, newest))?;
         }
         Ok(newest)
+    }
+
+    /// Makes all `raised` epochs durable if that saves syncs, and otherwise the caller's `own`.
+    fn write(
+        &self,
+        log: &mut Log,
+        mut raised: BTreeMap<VolumeId, Epoch>,
+        own: (VolumeId, Epoch),
+    ) -> Result<(), Error> {
+        let is_outdated = log.records > self.fences.lock().len() as u64 + OUTDATED_MAX;
+        let is_replaced = (raised.len() > APPENDED_MAX || is_outdated) && {
+            let mut all = self.durable();
+            all.extend(&raised);
+            match log.replace(&all) {
+                // A record needs neither a new file nor a descriptor.
+                Err(error) if !error.is_failed_write() && !log.poisoned => false,
+                replaced => replaced.map(|()| true)?,
+            }
+        };
+        if !is_replaced {
+            log.append(own.0, own.1)?;
+            raised = [own].into();
+        }
+        let mut fences = self.fences.lock();
+        for (volume, epoch) in raised {
+            fences.entry(volume).or_default().durable = epoch;
+        }
+        Ok(())
     }
 
     /// Rejects older epochs, and waits until their admissions have ended.

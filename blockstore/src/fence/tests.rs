@@ -172,10 +172,11 @@ fn after_a_failed_sync_no_raise_succeeds() {
     table.raise(volume(1), Epoch(1)).unwrap();
     disk.fail(2, Fault::Io);
     table.raise(volume(1), Epoch(2)).unwrap_err();
-    for epoch in 1..4 {
+    for epoch in 1..3 {
         let refused = table.raise(volume(1), Epoch(epoch)).unwrap_err();
         assert!(matches!(refused, Error::Poisoned { .. }));
     }
+    assert!(matches!(table.raise(volume(2), Epoch(3)), Err(Error::Poisoned { .. })));
     // Older epochs are still rejected, and the failed one does not count as durable.
     assert_eq!(table.admit(volume(1), Epoch(1)).err(), Some(Epoch(2)));
     assert!(table.is_raised(volume(1), Epoch(1)));
@@ -252,4 +253,62 @@ fn a_table_that_was_lost_takes_no_raise_until_all_of_it_is_stored() {
             }
         }
     }
+}
+
+/// Raises volumes 1 to `count` at once. Returns those whose raise has succeeded.
+fn raise_together(table: &FenceTable, count: u64) -> Vec<u64> {
+    std::thread::scope(|scope| {
+        let busy = table.log.lock();
+        let raise = |it| scope.spawn(move || table.raise(volume(it), Epoch(2)).ok().map(|_| it));
+        let raises: Vec<_> = (1..=count).map(raise).collect();
+        while (table.waiting.lock().len() as u64) < count {
+            std::thread::yield_now();
+        }
+        drop(busy);
+        raises.into_iter().filter_map(|it| it.join().unwrap()).collect()
+    })
+}
+
+#[test]
+fn raises_that_wait_together_share_their_syncs() {
+    let syncs = |count| {
+        let disk = new_disk();
+        let table = open(&disk).unwrap();
+        let before = disk.counts().syncs;
+        assert_eq!(raise_together(&table, count).len() as u64, count);
+        disk.counts().syncs - before
+    };
+    assert_eq!(syncs(100), syncs(3));
+}
+
+#[test]
+fn raises_that_were_acknowledged_together_survive_a_crash() {
+    for operations in 0.. {
+        let disk = new_disk();
+        let table = open(&disk).unwrap();
+        table.raise(volume(9), Epoch(7)).unwrap();
+        disk.crash_after(operations);
+        let acknowledged = raise_together(&table, 5);
+        for seed in 0..8 {
+            let found = open(&disk.after_crash(seed)).unwrap();
+            assert!(found.is_complete() && found.newest(volume(9)) == Epoch(7));
+            assert!(acknowledged.iter().all(|it| found.is_raised(volume(*it), Epoch(2))));
+        }
+        if acknowledged.len() == 5 {
+            return;
+        }
+    }
+}
+
+#[test]
+fn the_file_has_neither_deleted_volumes_nor_many_old_epochs() {
+    let disk = new_disk();
+    let table = open(&disk).unwrap();
+    table.raise(volume(1), Epoch(1)).unwrap();
+    for epoch in 1..OUTDATED_MAX + 20 {
+        table.raise(volume(2), Epoch(epoch)).unwrap();
+    }
+    assert!(disk.content(&path()).len() < 30 * LEN);
+    table.forget(&[volume(2)]).unwrap();
+    assert_eq!(open(&disk.after_crash(0)).unwrap().volumes(), [volume(1)]);
 }
