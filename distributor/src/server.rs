@@ -2,6 +2,7 @@
 //!
 //! - Appends are executed in the order of arrival. Buffered ones run on the connection's task, and so do their seals.
 //!   Large ones with direct I/O run on the blocking pool, while the next request is received.
+//!   The first one of an epoch is [parked](parking) until its fence is durable.
 //! - One thread syncs the store. All replies that wait when a sync starts share it. Later requests
 //!   of the same connection continue in the meantime, and their replies can be sent earlier.
 //! - Cached reads run on the connection's task. Other reads, and all other requests that do disk
@@ -10,6 +11,7 @@
 mod access;
 mod connection;
 mod forward;
+mod parking;
 mod read_queue;
 mod syncer;
 #[cfg(test)]

@@ -17,6 +17,7 @@ use torus_blockstore::field::encode;
 use torus_metadata_core::ConnectedUser;
 
 use super::access::allows;
+use super::parking::Parking;
 use super::{Identity, PeerServer, Responder};
 use crate::counters::Counted;
 use crate::outbox::Outbox;
@@ -112,6 +113,7 @@ pub(super) async fn serve(
         budget: Arc::new(Semaphore::new(UNITS as usize)),
         block_size,
         appending: None,
+        parking: Parking::default(),
         counted: Counted::new(&server.traffic()[usize::from(user.is_some())], |it| &it.connections),
         user,
     };
@@ -181,6 +183,7 @@ struct Session<'a> {
     block_size: u32,
     /// An append that runs on the blocking pool.
     appending: Option<JoinHandle<()>>,
+    parking: Parking,
     counted: Counted,
     /// The user whose rights limit the requests. With `None`, the client may make all requests.
     user: Option<ConnectedUser>,
@@ -236,13 +239,13 @@ impl Session<'_> {
                 reply_to.queue(Err(Refusal::Forbidden));
             }
             Some(request) => {
-                self.raise_epoch(&request).await;
                 if let Some(appending) = self.appending.take() {
                     // Preserve the order of requests.
                     self.flush();
                     drop(appending.await);
                 }
-                self.appending = self.server.dispatch(request, Responder::Remote(reply_to));
+                let ready = self.parking.offer(self.server, request, Responder::Remote(reply_to));
+                self.appending = ready.and_then(|(request, to)| self.server.dispatch(request, to));
                 if reply_bytes >= LARGE_REPLY {
                     self.outbox.flush();
                 }
@@ -274,22 +277,6 @@ impl Session<'_> {
             Request::List { .. } | Request::Damaged { .. } => LIST_MAX as u64 * 36,
             Request::Parts(_) | Request::Probe { .. } => BODY_EXTRA.into(),
             other => other.read_bytes().unwrap_or(0),
-        }
-    }
-
-    /// Makes a new epoch durable before its first append. This happens on the blocking pool,
-    /// because this thread also serves other connections.
-    async fn raise_epoch(&self, request: &Request) {
-        let Request::Append(append) = request else { return };
-        let volume = append.block.volume;
-        let epoch = append.epoch;
-        let service = &self.server.inner.service;
-        if service.is_unseen_epoch(volume, epoch) {
-            self.flush();
-            let service = Arc::clone(service);
-            let raised = tokio::task::spawn_blocking(move || service.fence(volume, epoch)).await;
-            // If this fails, the append itself fails with the same error.
-            drop(raised);
         }
     }
 }
