@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 use torus_base::{Run, Worker, WorkerError};
 use torus_blockstore::{BlockRef, BlockState, ScrubPosition};
 use torus_metadata_core::{Scrub, now_ms};
@@ -15,6 +15,8 @@ use crate::StoreService;
 const PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
 /// The longest pause between two blocks, also of a nearly empty store. The position is saved this often.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
+/// How far the scrub may fall behind and still catch up. It does not hurry after a longer delay.
+const BACKLOG_MAX: Duration = Duration::from_secs(1);
 /// Number of blocks that are listed together.
 const PAGE: usize = 512;
 
@@ -25,11 +27,13 @@ pub(super) struct Scrubber {
     seed: u64,
     /// When the position was last read or saved. The store service's counters have it from then on.
     saved_at: Option<Instant>,
+    /// When the last block was due. Pauses count from then, so the time of a read does not make a round longer.
+    last_due: Instant,
 }
 
 impl Scrubber {
     pub(super) fn new(context: Context, seed: u64) -> Self {
-        Self { context, seed, saved_at: None }
+        Self { context, seed, saved_at: None, last_due: Instant::now() }
     }
 
     async fn load_position(&mut self) {
@@ -95,7 +99,9 @@ impl Worker for Scrubber {
 
     async fn wait(&mut self) {
         self.load_position().await;
-        sleep(pause(self.context.service.store().stored_blocks())).await;
+        let due = self.last_due + pause(self.context.service.store().stored_blocks());
+        sleep_until(due).await;
+        self.last_due = if due.elapsed() > BACKLOG_MAX { Instant::now() } else { due };
     }
 
     async fn run(&mut self, run: &mut Run<'_>) -> Result<(), WorkerError> {
