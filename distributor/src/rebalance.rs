@@ -3,10 +3,11 @@
 //! Every daemon is responsible for the blocks in its own store. `driver` starts a pass when
 //! something has changed. `pass` asks the other peers for the states of their copies. `plan`
 //! decides what to do with each block. `coding` does both for blocks in pieces. `tally` counts
-//! what they find.
+//! what they find. `deletions` frees the space of deleted volumes.
 
 mod coding;
 mod context;
+mod deletions;
 mod driver;
 mod drop;
 mod pass;

@@ -25,9 +25,10 @@ mod deleted;
 mod disk_times;
 mod failure;
 mod growth;
-mod listing;
+pub(crate) mod listing;
 mod pieces;
 mod prefetch;
+pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
 mod verification;
@@ -44,6 +45,7 @@ use deleted::Deleted;
 use failure::to_refusal;
 use growth::Growth;
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use survey::Survey;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -83,6 +85,7 @@ pub struct StoreService {
     damaged: Mutex<BTreeMap<BlockRef, Damage>>,
     /// The progress of rebalancing. Only those fields are used; `ring` is the version that the count is valid for.
     progress: Mutex<Status>,
+    pub(crate) survey: Mutex<Survey>,
     growth: Mutex<Growth>,
     read_ends: Mutex<prefetch::ReadEnds>,
     verified: verification::Verified,
@@ -110,6 +113,7 @@ impl StoreService {
             suspects: Mutex::default(),
             suspected: Notify::new(),
             progress: Mutex::default(),
+            survey: Mutex::default(),
             growth: Mutex::default(),
             read_ends: Mutex::default(),
             verified: Default::default(),
@@ -301,7 +305,11 @@ impl StoreService {
         self.timers.count_written(bytes.len());
         self.store
             .append_checked(block, offset, bytes, append.data.crc(), append.past_cache)
-            .map_err(|error| self.refuse(error))
+            .map_err(|error| self.refuse(error))?;
+        if offset == 0 {
+            self.survey.lock().forget(block);
+        }
+        Ok(())
     }
 
     /// Checks the length before a sync without data, which confirms all earlier appends.
@@ -362,7 +370,17 @@ impl StoreService {
     fn count_complete(&self, block: BlockRef, epoch: Epoch) {
         let writer = (epoch != REPAIR_EPOCH).then_some(block.volume);
         self.growth.lock().count(writer, self.store.geometry().capacity_blocks);
+        self.survey.lock().forget(block);
         self.completed.fetch_add(1, Ordering::Release);
+    }
+
+    /// Deletes a copy or a piece from the store. Returns whether it existed.
+    fn remove(&self, name: BlockRef) -> Result<bool, Error> {
+        let has_existed = self.store.delete(name)?;
+        if has_existed {
+            self.survey.lock().forget(name);
+        }
+        Ok(has_existed)
     }
 
     /// How many blocks the writer of each volume has added lately. `None` stands for the other peers.
@@ -491,7 +509,7 @@ impl StoreService {
         if *ring != confirmed {
             return Ok(false);
         }
-        let is_deleted = self.store.delete(block).map_err(to_refusal)?;
+        let is_deleted = self.remove(block).map_err(to_refusal)?;
         self.growth.lock().moved -= i64::from(is_deleted);
         Ok(is_deleted)
     }
@@ -505,7 +523,7 @@ impl StoreService {
         let _claim = self.claims.claim(block);
         self.deleted.lock().insert(block);
         block.parts().try_fold(false, |has_existed, name| {
-            Ok(self.store.delete(name).map_err(to_refusal)? || has_existed)
+            Ok(self.remove(name).map_err(to_refusal)? || has_existed)
         })
     }
 

@@ -43,27 +43,40 @@ fn a_worker_that_panics_is_a_problem_and_the_others_go_on() {
 }
 
 #[test]
+fn only_its_own_pause_holds_up_the_deletion_of_a_volume() {
+    let cluster = cluster(2);
+    cluster.fill("disk", 4, "a");
+    cluster.pause_worker("rebalance");
+    cluster.pause_worker("deletions");
+    cluster.ctl_line("volume delete --now disk").success();
+    assert!(cluster.copies_stored() >= 16);
+    cluster.resume_worker("deletions");
+    cluster.wait_for_space(0);
+}
+
+#[test]
 fn a_paused_worker_runs_only_on_request() {
     let cluster = cluster(2);
     cluster.fill("disk", 4, "a");
     cluster.pause_worker("rebalance");
-    cluster.ctl_line("volume delete --now disk").success();
+    cluster.ctl_line("ring set-replication 1").success();
     let health = cluster.ctl_line("health");
     assert!(
         health.code == 1 && health.stdout.contains("rebalance is paused on peer 1, 2"),
         "{health}"
     );
-    // The count of the copies holds until the pass for the deletion is due.
+    // The count of the copies holds until the pass for the new ring is due.
     wait_until("a wait fails, and says why", BOUND, || {
         let waited = cluster.ctl_line("wait --healthy --timeout 2s");
         let says_why = waited.stderr.matches("--resume rebalance").count() == 2;
         if waited.code != 0 && says_why { Ok(()) } else { Err(waited) }
     });
-    assert!(cluster.copies_stored() >= 16);
+    let copies = cluster.copies_stored();
+    assert!(copies >= 16);
     assert!(cluster.ctl_line("status").stdout.contains("may be outdated"));
 
     cluster.ctl_line("peer workers --run rebalance").success();
-    assert_eq!(cluster.copies_stored(), 0);
+    assert_eq!(cluster.copies_stored(), copies / 2);
     assert_eq!(cluster.worker(1, "rebalance")["state"], "paused");
     cluster.resume_worker("rebalance");
     cluster.ctl_line("wait --healthy --timeout 1m").success();

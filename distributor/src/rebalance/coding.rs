@@ -23,8 +23,8 @@ use super::push::paced;
 use super::redundancy::Copies;
 use super::tally::{Finding, Round};
 use super::targets::{Goal, Local};
+use crate::Request;
 use crate::parts::{Part, Parts};
-use crate::{Request, Usage};
 
 /// The result of checking a batch of local parts.
 #[derive(Default)]
@@ -176,14 +176,7 @@ impl Pass<'_> {
     fn sites(&self) -> Sites {
         let peers = self.context.view.read().peers.clone().unwrap_or_default();
         let sites = peers.values().filter(|peer| peer.stores_blocks()).map(|peer| {
-            let is_refusing = self
-                .context
-                .refusing
-                .lock()
-                .get(&peer.id)
-                .is_some_and(|until| Instant::now() < *until);
-            let usage =
-                if is_refusing { Some(Usage::NO_SPACE) } else { self.context.peers.usage(peer.id) };
+            let usage = self.context.usage_for_pieces(peer.id);
             let is_away = self.ring.is_away(peer.id);
             (
                 peer.id,

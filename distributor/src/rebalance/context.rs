@@ -17,7 +17,7 @@ use torus_metadata_core::{MetadataService, Ring, View};
 use super::plan::RemoteCopy;
 use crate::rings::Rings;
 use crate::service::StoreService;
-use crate::{Part, Peers, Request, Response, StateQuery};
+use crate::{Part, Peers, Refusal, Request, Response, StateQuery, Usage};
 
 /// Where disk I/O is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +59,25 @@ impl Context {
                 tokio::task::spawn_blocking(move || work(&service)).await.ok()
             }
         }
+    }
+
+    /// Durably drops blocks that were deleted, or whose volumes were.
+    pub(super) async fn drop_deleted(&self, blocks: Vec<BlockRef>) -> Result<(), Refusal> {
+        if blocks.is_empty() {
+            return Ok(());
+        }
+        let dropped = self.run_blocking(move |service| {
+            blocks.into_iter().try_for_each(|block| service.drop_deleted(block).map(drop))?;
+            service.sync()
+        });
+        dropped.await.unwrap_or(Err(Refusal::ShuttingDown))
+    }
+
+    /// The usage of a peer, as far as pieces are concerned.
+    pub(super) fn usage_for_pieces(&self, peer: PeerId) -> Option<Usage> {
+        let is_refusing =
+            self.refusing.lock().get(&peer).is_some_and(|until| Instant::now() < *until);
+        if is_refusing { Some(Usage::NO_SPACE) } else { self.peers.usage(peer) }
     }
 
     /// All registered peers but this one.

@@ -1,11 +1,13 @@
-//! Starts passes over all local blocks: when the ring, a volume or a peer has changed, and every
-//! few minutes; less often in a large store.
+//! Starts passes over the local blocks: when the ring, a volume or a peer has changed, and when blocks have.
+//!
+//! A pass looks at all blocks after a change of the ring or of a peer, and every few minutes; less often in a large store.
+//! The others look only at what the [survey](crate::service::survey) does not know.
 //!
 //! Scripts stop the next host when all peers say that no block is unchecked and none lacks a copy. So a count holds
 //! only while [`Changes::confirm_count`] finds that nothing has changed since it began. Only that function reports the
 //! blocks as checked, and for which revision. When it returns, they are unchecked again, and a pass follows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,17 +16,21 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use torus_base::{Backoff, Pace, Pacer, Run, Worker, WorkerError, Workers};
 use torus_blockstore::{BlockRef, PeerId, VolumeId};
-use torus_metadata_core::{Known, Mark, MetadataService, Presence, Revision, RingVersion, View};
+use torus_metadata_core::{
+    Known, Mark, MetadataService, Presence, Revision, RingVersion, View, Volume,
+};
 
 use super::context::{Context, StoreWork};
+use super::deletions::Deletions;
 use super::pass::Pass;
 use super::repair::repair;
 use super::scrub::Scrubber;
-use super::tally::{Outcome, Survey};
+use super::tally::Outcome;
 use super::windows::other_placements;
 use crate::rings::Rings;
 use crate::service::StoreService;
-use crate::{HealthMap, PeerServer, Peers};
+use crate::service::survey::Survey;
+use crate::{HealthMap, PeerServer, Peers, Usage};
 
 /// The longest time between two passes of a small store.
 const PERIOD: Duration = Duration::from_secs(300);
@@ -59,7 +65,7 @@ const DEBOUNCE: Duration = Duration::from_millis(500);
 /// Repairs and rebalances the blocks of one peer until it is dropped.
 pub struct Rebalancer {
     trigger: Arc<Notify>,
-    _tasks: [AbortOnDropHandle<()>; 4],
+    _tasks: [AbortOnDropHandle<()>; 5],
 }
 
 impl Rebalancer {
@@ -103,17 +109,18 @@ impl Rebalancer {
     }
 
     fn spawn(workers: &Workers, context: Context, seed: u64) -> Self {
-        let trigger = Arc::new(Notify::new());
+        let [trigger, dropped] = [(); 2].map(|()| Arc::new(Notify::new()));
         let tasks = [
             tokio::spawn(follow_ring(context.clone())),
             tokio::spawn(repair_suspects(context.clone())),
             tokio::spawn(workers.drive(Scrubber::new(context.clone(), seed))),
-            tokio::spawn(workers.drive(Passes::new(context, Arc::clone(&trigger)))),
+            tokio::spawn(workers.drive(Deletions::new(context.clone(), Arc::clone(&dropped)))),
+            tokio::spawn(workers.drive(Passes::new(context, Arc::clone(&trigger), dropped))),
         ];
         Self { trigger, _tasks: tasks.map(AbortOnDropHandle::new) }
     }
 
-    /// Starts a pass now, or after the current one.
+    /// Starts a pass over all blocks now, or after the current one.
     pub fn trigger(&self) {
         self.trigger.notify_one();
     }
@@ -176,25 +183,40 @@ async fn repair_suspects(context: Context) {
     }
 }
 
-/// The worker that moves and restores copies, and drops those of deleted volumes.
+/// The worker that moves and restores copies.
 struct Passes {
     context: Context,
     trigger: Arc<Notify>,
+    /// Notified when blocks of deleted volumes were dropped.
+    dropped: Arc<Notify>,
     changes: Changes,
     /// The pause after a pass that leaves work to do. Such a pass is no failure, and a change ends the pause.
     backoff: Backoff,
-    /// The findings that the next pass can reuse, and the time and the inventory for which they were made.
-    survey: Option<Survey>,
-    surveyed: (Instant, (u64, u64)),
+    /// The inventory of the store when the last pass began.
+    blocks: (u64, u64),
+    /// See [`tight`].
+    tight: Vec<(PeerId, [bool; 3])>,
+    /// When the survey is too old. Only a look at all blocks shows that other peers still have their copies.
+    survey_ends: Instant,
     /// The outcome of the last pass, until the wait after it begins.
     last: Option<Outcome>,
 }
 
 impl Passes {
-    fn new(context: Context, trigger: Arc<Notify>) -> Self {
+    fn new(context: Context, trigger: Arc<Notify>, dropped: Arc<Notify>) -> Self {
         let changes = Changes::new(context.view.clone(), context.peers.health());
-        let surveyed = (Instant::now(), (0, 0));
-        Self { context, trigger, changes, backoff: RETRY, survey: None, surveyed, last: None }
+        let (blocks, survey_ends) = ((0, 0), Instant::now());
+        Self {
+            context,
+            trigger,
+            dropped,
+            changes,
+            backoff: RETRY,
+            blocks,
+            tight: Vec::new(),
+            survey_ends,
+            last: None,
+        }
     }
 }
 
@@ -204,17 +226,16 @@ impl Worker for Passes {
     }
 
     async fn wait(&mut self) {
-        let Self { context, trigger, changes, backoff, survey, surveyed, last } = self;
+        let Self { context, trigger, dropped, changes, backoff, blocks, survey_ends, last, .. } =
+            self;
         let Some(outcome) = last.take() else { return };
         let service = &context.service;
-        let blocks = surveyed.1;
+        let blocks = *blocks;
         let is_done = !outcome.is_unfinished() && !outcome.found_gaps;
         if outcome.made_progress || is_done {
             backoff.reset();
         }
-        // Time beyond a millisecond per block was not work, but a wait for a slow peer.
-        let work = outcome.counting.min(Duration::from_millis(blocks.0));
-        let recount = recount_delay(&outcome, work, backoff.pause());
+        let recount = recount_delay(&outcome, work(&outcome, blocks.0), backoff.pause());
         // Blocks that came or went during the pass count as a change too: it may have missed them.
         let next = async move {
             if outcome.is_unfinished() {
@@ -228,16 +249,25 @@ impl Worker for Passes {
                 }
             }
         };
-        let repeated = survey.take().filter(|_| !is_done && !outcome.is_interrupted);
+        let changed = async {
+            tokio::select! {
+                biased;
+                () = dropped.notified() => {}
+                () = changes.wait_for_volumes(&outcome) => {}
+            }
+        };
         let due = async {
             tokio::select! {
                 biased;
-                () = trigger.notified() => backoff.reset(),
-                () = changes.wait_for_volumes(&outcome) => {
+                () = trigger.notified() => {
+                    backoff.reset();
+                    *survey_ends = Instant::now();
+                }
+                () = changed => {
                     backoff.reset();
                     sleep(DEBOUNCE).await;
                 }
-                () = next => *survey = repeated,
+                () = next => {}
             }
         };
         let outdated = async {
@@ -257,19 +287,26 @@ impl Worker for Passes {
             self.hold();
             self.context.view.catch_up().await?;
         }
-        let is_same = self.changes.record();
+        let moved = self.changes.record();
         let service = &self.context.service;
         service.retry_repairs();
         service.record_usage();
         let began = Instant::now();
-        let blocks = service.inventory();
-        let is_outdated = !is_same || self.surveyed.0 + PERIOD < began || self.surveyed.1 != blocks;
-        if is_outdated || self.survey.is_none() {
-            self.survey = None;
-            self.surveyed = (began, blocks);
+        self.blocks = service.inventory();
+        let has_same_room = std::mem::replace(&mut self.tight, tight(&self.context)) == self.tight;
+        let moved =
+            moved.filter(|_| has_same_room && began < self.survey_ends && !run.is_requested());
+        match &moved {
+            Some(volumes) => service.survey.lock().forget_volumes(volumes),
+            None => *service.survey.lock() = Survey::default(),
         }
-        let outcome = Pass::run(&self.context, run, &mut self.survey).await;
-        tracing::debug!(?outcome, elapsed = ?began.elapsed(), "finished a pass over all blocks");
+        let outcome = Pass::run(&self.context, run).await;
+        let is_whole = moved.is_none();
+        tracing::debug!(?outcome, is_whole, elapsed = ?began.elapsed(), "finished a pass");
+        if is_whole {
+            let pause = work(&outcome, self.blocks.0) * ROUTINE_SHARE;
+            self.survey_ends = began + pause.clamp(PERIOD, ROUTINE_MAX);
+        }
         self.last = Some(outcome);
         if outcome.is_interrupted {
             self.hold();
@@ -286,8 +323,20 @@ impl Worker for Passes {
     fn hold(&mut self) {
         let service = &self.context.service;
         service.progress().unchecked_blocks = service.store().stored_blocks();
-        self.survey = None;
     }
+}
+
+/// The peers that are short of space, and how much so. Some blocks stay where they are because of that.
+fn tight(context: &Context) -> Vec<(PeerId, [bool; 3])> {
+    let peers = context.others().into_iter().chain([context.this_peer]);
+    let levels = |it: Usage| [it.is_nearly_full(), it.is_full(), it.is_exhausted()];
+    let all = peers.filter_map(|peer| Some((peer, levels(context.usage_for_pieces(peer)?))));
+    all.filter(|(_, levels)| levels.contains(&true)).collect()
+}
+
+/// How long a count has worked. Time beyond a millisecond per block was a wait for a slow peer.
+fn work(outcome: &Outcome, blocks: u64) -> Duration {
+    outcome.counting.min(Duration::from_millis(blocks))
 }
 
 /// The least time until the next pass if nothing changes. `work` is the last count's duration, `backoff` for retries.
@@ -319,9 +368,27 @@ struct Inputs {
     places: Places,
     /// The cold mark of each volume. A new mark loses no copy, so it does not invalidate a count.
     marks: Vec<(VolumeId, Mark)>,
-    deleted_volumes: Option<u64>,
+    settings: BTreeMap<VolumeId, Settings>,
     volumes: Option<Revision>,
     revision: Option<Revision>,
+}
+
+/// What the places of a volume's blocks depend on, besides the ring. Other copies, classes or homes give the ring a new version.
+#[derive(PartialEq)]
+struct Settings {
+    cold: Option<Mark>,
+    is_trashed: bool,
+    is_loading: bool,
+}
+
+impl Settings {
+    fn of(volume: &Volume) -> Self {
+        Self {
+            cold: volume.cooling.cold,
+            is_trashed: volume.trashed.is_some(),
+            is_loading: volume.is_loading(),
+        }
+    }
 }
 
 /// What decides where copies are, and where they should be.
@@ -352,11 +419,12 @@ fn marks(known: &Known) -> Vec<(VolumeId, Mark)> {
 
 impl Inputs {
     fn of(known: &Known) -> Self {
+        let volumes = known.all.iter().flat_map(|all| all.volumes.values());
         Self {
             places: Places::of(known),
             marks: marks(known),
             revision: known.revision(),
-            deleted_volumes: known.all.as_ref().map(|all| all.deleted()),
+            settings: volumes.map(|volume| (volume.id, Settings::of(volume))).collect(),
             volumes: known.all.as_ref().map(|all| all.revision),
         }
     }
@@ -367,16 +435,21 @@ impl Changes {
         Self { view, health, last_inputs: Inputs::default(), last_health: HealthMap::default() }
     }
 
-    /// Records the inputs of the next count. Returns whether they are the same as for the last one.
-    fn record(&mut self) -> bool {
-        let inputs = Inputs::of(&self.view.read());
-        let health = Arc::clone(&self.health.borrow());
-        let is_same = inputs.places == self.last_inputs.places
-            && inputs.marks == self.last_inputs.marks
-            && health == self.last_health;
-        self.last_inputs = inputs;
-        self.last_health = health;
-        is_same
+    /// Records the inputs of the next count. Returns the volumes whose blocks may have other places or copies than in the
+    /// last one; `None` stands for all. A log that has moved matters only for new blocks.
+    fn record(&mut self) -> Option<BTreeSet<VolumeId>> {
+        let last = std::mem::replace(&mut self.last_inputs, Inputs::of(&self.view.read()));
+        // A peer may have come and gone again, and answered in between.
+        let has_same_health = {
+            let health = self.health.borrow_and_update();
+            std::mem::replace(&mut self.last_health, Arc::clone(&health)) == *health
+                && !health.has_changed()
+        };
+        let Inputs { places, settings, .. } = &self.last_inputs;
+        let is_same = places.ring == last.places.ring && places.absent == last.places.absent;
+        // The last pass may have met volumes that were created after it began.
+        let changed = settings.iter().filter(|(id, new)| last.settings.get(id) != Some(new));
+        (is_same && has_same_health).then(|| changed.map(|(id, _)| *id).collect())
     }
 
     /// Whether the last count holds for what is known now.
@@ -416,11 +489,9 @@ impl Changes {
     async fn wait_for_volumes(&self, last: &Outcome) {
         let changed = |known: &Known| {
             let all = known.all.as_ref();
-            let has_deleted = all.map(|all| all.deleted()) != self.last_inputs.deleted_volumes;
             let has_changed = all.map(|all| all.revision) != self.last_inputs.volumes;
             let has_cooled = || marks(known) != self.last_inputs.marks;
-            (has_deleted || (has_changed && (last.waits_for_volumes() || has_cooled())))
-                .then_some(())
+            (has_changed && (last.waits_for_volumes() || has_cooled())).then_some(())
         };
         self.view.wait_for(changed).await;
     }
@@ -455,5 +526,9 @@ mod tests {
         changes.record();
         set(Health::Down);
         assert!(!is_valid(&changes));
+        assert_eq!([changes.record(), changes.record()], [None, Some(BTreeSet::new())]);
+        set(Health::Up { since: Instant::now() });
+        set(Health::Down);
+        assert_eq!(changes.record(), None, "the peer may have answered meanwhile");
     }
 }

@@ -2,14 +2,15 @@
 //! copies.
 //!
 //! The first round only counts the copies. If some must be made or dropped, more rounds follow: the
-//! blocks with the fewest copies come first, and drops last. They look only at the blocks that the first round has
-//! found wrong, unless these are many. So does a pass that repeats one while the store is unchanged.
+//! blocks with the fewest copies come first, and drops last. Each round skips the blocks that the
+//! [survey](crate::service::survey) knows to be right.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
+use tokio::task::coop::consume_budget;
 use torus_base::Run;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
 use torus_metadata_core::FeatureLevel;
@@ -19,14 +20,12 @@ use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
 use super::push::{Urgency, move_one};
 use super::redundancy::Copies;
 use super::repair::settle;
-use super::tally::{Finding, Outcome, Round, Survey, Tally};
+use super::tally::{Finding, Outcome, Round, Tally};
 use super::targets::{Finder, Local, Targets};
 use super::windows::other_placements;
 use crate::Placer;
 use crate::parts::Parts;
-
-/// Number of blocks that are checked together.
-const BATCH: usize = 512;
+use crate::service::survey::SPAN;
 
 /// The largest number of copies that are sent at the same time.
 pub(super) const MAX_PUSHES: usize = 4;
@@ -62,19 +61,13 @@ pub(super) struct SealedBlock {
 }
 
 impl<'a> Pass<'a> {
-    /// Checks all local blocks and does what is possible now. With the `survey` of the last pass,
-    /// it checks only what was wrong then. It stores its own survey there. Some blocks still count
-    /// as unchecked afterwards: the caller knows whether the result is outdated.
-    pub(super) async fn run(
-        context: &'a Context,
-        run: &'a Run<'a>,
-        survey: &mut Option<Survey>,
-    ) -> Outcome {
+    /// Checks the local blocks and does what is possible now. Some blocks still count as unchecked afterwards: the caller
+    /// knows whether the result is outdated.
+    pub(super) async fn run(context: &'a Context, run: &'a Run<'a>) -> Outcome {
         let Some(ring) = context.rings.current().filter(|_| context.view.read().all.is_some())
         else {
             return Outcome { is_interrupted: true, ..Outcome::default() };
         };
-        let (only, others) = survey.take().map(|last| (last.wrong, last.others)).unzip();
         let is_up = |peer: &PeerId| context.peers.is_up(*peer);
         let mut pass = Pass {
             context,
@@ -82,50 +75,54 @@ impl<'a> Pass<'a> {
             elsewhere: context.elsewhere(ring.ring()),
             ring,
             finder: Finder::new(context.this_peer),
-            tally: Tally::new(&context.service, others.unwrap_or_default()),
+            tally: Tally::new(&context.service),
             counted: context.others().into_iter().filter(is_up).collect(),
         };
-        *survey = pass.all_rounds(only.as_deref()).await;
+        pass.all_rounds().await;
         pass.tally.finish()
     }
 
-    async fn all_rounds(&mut self, only: Option<&[BlockRef]>) -> Option<Survey> {
-        self.check_blocks(only).await;
-        let (survey, rounds) = self.tally.end_count(self.is_current());
-        for round in rounds {
+    async fn all_rounds(&mut self) {
+        self.check_blocks().await;
+        for round in self.tally.end_count(self.is_current()) {
             if !self.is_current() {
-                self.tally.interrupt();
-                return None;
+                return self.tally.interrupt();
             }
             self.tally.begin_round(round);
-            self.check_blocks(survey.as_ref().map(|survey| &*survey.wrong)).await;
+            self.check_blocks().await;
         }
-        survey
     }
 
-    async fn check_blocks(&mut self, only: Option<&[BlockRef]>) {
-        let store = Arc::clone(self.context.service.store());
+    async fn check_blocks(&mut self) {
+        let service = &self.context.service;
+        let store = &**service.store();
         let is_placed_otherwise =
             |all: &_| other_placements(all, self.ring.version()).next().is_some();
         let has_other_placements = self.context.view.read().all.iter().any(is_placed_otherwise);
         self.tally.set_other_placements(has_other_placements);
-        let mut unchecked = only.map_or(store.stored_blocks(), |blocks| blocks.len() as u64);
-        let with_state = |block: &BlockRef| Some((*block, store.state(*block)?));
-        let mut only = only.map(<[_]>::iter);
-        let mut after = None;
-        loop {
-            let batch = match &mut only {
-                Some(blocks) => blocks.filter_map(with_state).take(BATCH).collect(),
-                None => store.list(after, BATCH),
-            };
-            let Some(&(last, _)) = batch.last() else { return };
-            self.context.service.progress().unchecked_blocks = unchecked;
-            after = Some(last);
-            unchecked = unchecked.saturating_sub(batch.len() as u64);
-            self.batch(batch).await;
-            if !self.is_current() {
-                self.tally.interrupt();
+        let mut left = store.stored_blocks();
+        let mut next = service.survey.lock().next(store, None);
+        while next.is_some() {
+            let (mut spans, mut names, unchecked) = (Vec::new(), Vec::new(), left);
+            while let Some(span) =
+                next.take_if(|it| names.is_empty() || names.len() + it.doubtful.len() <= SPAN)
+            {
+                consume_budget().await;
+                left = left.saturating_sub(span.blocks);
+                self.tally.add_known(&span.count);
+                names.extend(span.doubtful);
+                spans.push(span.last);
+                next = service.survey.lock().next(store, Some(span.last));
+            }
+            if names.is_empty() {
                 return;
+            }
+            service.progress().unchecked_blocks = unchecked.max(names.len() as u64);
+            let with_state = |name| Some((name, store.state(name)?));
+            self.batch(names.into_iter().filter_map(with_state).collect()).await;
+            service.survey.lock().trim(&spans);
+            if !self.is_current() {
+                return self.tally.interrupt();
             }
         }
     }
@@ -145,7 +142,6 @@ impl<'a> Pass<'a> {
     }
 
     async fn batch(&mut self, batch: Vec<(BlockRef, BlockState)>) {
-        self.tally.begin_batch(batch.iter().map(|(block, _)| *block).collect());
         let is_deleted = |id| self.context.view.read().all.iter().any(|all| all.is_deleted(id));
         let (deleted, present): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|(block, _)| is_deleted(block.volume));
@@ -178,7 +174,6 @@ impl<'a> Pass<'a> {
         };
         let planned: Vec<Planned> = sealed.into_iter().map(plan).collect();
         planned.iter().for_each(|planned| self.tally.add(&planned.finding));
-        self.tally.end_batch();
         self.execute(planned).await;
     }
 
@@ -252,10 +247,12 @@ impl<'a> Pass<'a> {
         let members = &self.ring.ring().members;
         let is_warm = |cold| members.iter().any(|it| !it.suits(cold) && has_copy(it.peer));
         let is_cooling = copies.live >= copies.wanted && targets.cold.as_ref().is_some_and(is_warm);
+        let is_down = |peer: &PeerId| {
+            replies.get(peer) == Some(&RemoteCopy::Unknown) && !self.counted.contains(peer)
+        };
         let finding = Finding {
-            is_right: copies.missing == 0
-                && !copies.is_on_one_host
-                && plan.local == LocalCopy::Keep,
+            is_right: plan.local == LocalCopy::Keep
+                && targets.peers.iter().all(|peer| has_copy(*peer) || is_down(peer)),
             has_gaps,
             moves: plan.steps.len(),
             local: plan.local,
@@ -265,14 +262,7 @@ impl<'a> Pass<'a> {
     }
 
     async fn drop_deleted(&mut self, blocks: Vec<BlockRef>) {
-        if blocks.is_empty() {
-            return;
-        }
-        let dropped = self.context.run_blocking(move |service| {
-            blocks.into_iter().try_for_each(|block| service.drop_deleted(block).map(drop))?;
-            service.sync()
-        });
-        if dropped.await != Some(Ok(())) {
+        if self.context.drop_deleted(blocks).await.is_err() {
             self.tally.retry(1);
         }
     }

@@ -12,17 +12,7 @@ use super::plan::LocalCopy;
 use super::redundancy::Copies;
 use crate::Redundancy;
 use crate::service::StoreService;
-
-/// The most blocks that are remembered as wrong.
-const MAX_WRONG: usize = 1 << 16;
-
-/// What the first round of a pass has found.
-pub(super) struct Survey {
-    /// The blocks that are not sealed on exactly the right peers.
-    pub(super) wrong: Vec<BlockRef>,
-    /// The redundancy of all other blocks.
-    pub(super) others: Redundancy,
-}
+use crate::service::survey::Count;
 
 /// The result of a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,7 +68,7 @@ pub(super) struct Finding {
     pub(super) copies: Copies,
     /// Bytes in each of the parts that the block lacks.
     pub(super) size: u32,
-    /// Whether the block is sealed on exactly the right peers.
+    /// Whether nothing is to be done for the block until it, its places or the peers that are up change.
     pub(super) is_right: bool,
     /// See [`Outcome::found_gaps`].
     pub(super) has_gaps: bool,
@@ -113,29 +103,20 @@ pub(super) struct Tally<'a> {
     /// The rounds that must follow the first, and the number of copies to make or drop in them.
     rounds: BTreeSet<Round>,
     to_move: u64,
-    /// The findings of the first round. `None` if too many blocks are wrong, and after that round.
-    survey: Option<Survey>,
-    /// The blocks of this batch that are not known to be right.
-    doubtful: BTreeSet<BlockRef>,
-    redundancy: Redundancy,
-    on_one_host: u64,
+    count: Count,
     began: Instant,
     bytes_before: u64,
 }
 
 impl<'a> Tally<'a> {
-    /// `others` is the count of the blocks that this pass does not look at.
-    pub(super) fn new(service: &'a StoreService, others: Redundancy) -> Self {
+    pub(super) fn new(service: &'a StoreService) -> Self {
         Self {
             service,
             outcome: Outcome::default(),
             round: Round::Count,
             rounds: BTreeSet::new(),
             to_move: 0,
-            survey: Some(Survey { wrong: Vec::new(), others }),
-            doubtful: BTreeSet::new(),
-            redundancy: others,
-            on_one_host: 0,
+            count: Count::default(),
             began: Instant::now(),
             bytes_before: service.progress().bytes_moved,
         }
@@ -151,9 +132,11 @@ impl<'a> Tally<'a> {
         self.began + (self.outcome.counting * 20).max(Duration::from_secs(60))
     }
 
-    /// Begins a batch. Its blocks count as wrong, unless a finding says otherwise before the end of the batch.
-    pub(super) fn begin_batch(&mut self, blocks: BTreeSet<BlockRef>) {
-        self.doubtful = blocks;
+    /// Adds blocks that an earlier pass has counted.
+    pub(super) fn add_known(&mut self, count: &Count) {
+        if self.round == Round::Count {
+            self.count.add(count);
+        }
     }
 
     /// Adds a finding. In the first round, this counts the block and decides which rounds must follow.
@@ -164,37 +147,32 @@ impl<'a> Tally<'a> {
         if self.round != Round::Count {
             return;
         }
-        self.redundancy.add(copies, size);
-        self.on_one_host += u64::from(copies.is_counted && copies.is_on_one_host);
+        let mut redundancy = Redundancy::default();
+        redundancy.add(copies, size);
         if copies.is_counted && copies.live == 0 {
-            self.redundancy.unreadable_volume = Some(name.volume);
+            redundancy.unreadable_volume = Some(name.volume);
         }
-        if let Some(survey) = self.survey.as_mut().filter(|_| finding.is_right) {
-            survey.others.add(copies, size);
-            self.doubtful.remove(&name);
+        let on_one_host = u64::from(copies.is_counted && copies.is_on_one_host);
+        let count = Count { redundancy, on_one_host };
+        self.count.add(&count);
+        if finding.is_right {
+            self.service.survey.lock().confirm(name, &count);
         }
         self.to_move += moves as u64 + u64::from(local != LocalCopy::Keep);
         self.rounds.extend((moves > 0).then_some(Round::Copy(copies.margin())));
         self.rounds.extend((local == LocalCopy::Drop).then_some(Round::Drop));
     }
 
-    pub(super) fn end_batch(&mut self) {
-        if let Some(survey) = &mut self.survey {
-            survey.wrong.extend(&self.doubtful);
-        }
-        self.survey.take_if(|survey| survey.wrong.len() > MAX_WRONG);
-    }
-
     /// Ends the first round, and shows its count if that is complete. Returns the other rounds.
-    pub(super) fn end_count(&mut self, is_current: bool) -> (Option<Survey>, BTreeSet<Round>) {
+    pub(super) fn end_count(&mut self, is_current: bool) -> BTreeSet<Round> {
         self.outcome.counting = self.began.elapsed();
         self.outcome.is_interrupted |= !is_current;
         if !self.outcome.is_interrupted {
             let mut progress = self.service.progress();
-            progress.redundancy = self.redundancy;
-            progress.blocks_on_one_host = self.on_one_host;
+            progress.redundancy = self.count.redundancy;
+            progress.blocks_on_one_host = self.count.on_one_host;
         }
-        (self.survey.take(), std::mem::take(&mut self.rounds))
+        std::mem::take(&mut self.rounds)
     }
 
     /// Begins a round. The remaining work is counted again in each round.

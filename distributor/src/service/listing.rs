@@ -40,7 +40,12 @@ pub(super) fn list(
 
 /// The largest possible name before those of `volume`.
 fn last_before(volume: VolumeId) -> Option<BlockRef> {
-    Some(last_of(VolumeId::new(volume.get() - 1)?, BlockKind::Piece(Piece::all().last()?)))
+    last_in(VolumeId::new(volume.get() - 1)?)
+}
+
+/// The largest possible name in `volume`.
+pub(crate) fn last_in(volume: VolumeId) -> Option<BlockRef> {
+    Some(last_of(volume, BlockKind::Piece(Piece::all().last()?)))
 }
 
 fn last_of(volume: VolumeId, kind: BlockKind) -> BlockRef {

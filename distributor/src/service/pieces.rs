@@ -48,6 +48,7 @@ impl StoreService {
         }
         self.store.put_piece(name, seal, data).map_err(|error| self.refuse(error))?;
         self.growth.lock().move_parts(name, before.is_none().into());
+        self.survey.lock().forget(name);
         self.completed.fetch_add(1, Ordering::Release);
         Ok((Response::Done, Due::AfterSync))
     }
@@ -62,7 +63,7 @@ impl StoreService {
             return Err(Refusal::OtherRing { current: *ring });
         }
         for &name in names {
-            let is_deleted = self.store.delete(name).map_err(|error| self.refuse(error))?;
+            let is_deleted = self.remove(name).map_err(|error| self.refuse(error))?;
             self.growth.lock().move_parts(name, -i64::from(is_deleted));
         }
         Ok((Response::Done, Due::AfterSync))

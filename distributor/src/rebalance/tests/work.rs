@@ -149,3 +149,68 @@ async fn moves_that_wait_for_a_low_rate_go_on_when_it_is_raised() {
     limit(None).await.unwrap();
     wait_until_balanced(&cluster, 10).await;
 }
+
+/// Two peers with 1,500 blocks of volume 1, which the first has counted.
+async fn counted_store() -> (Cluster, Arc<Counting>, Rebalancer) {
+    let cluster = Cluster::with_capacity(2, 2, 2, 10_000).await;
+    cluster.create_volume(1, None).await;
+    store_blocks(&cluster, 1500).await;
+    let (peers, rebalancer) = start(&cluster, Lack::LateCopy).await;
+    let progress = || *cluster.nodes[0].server.service().progress();
+    eventually("the blocks are counted", || {
+        peers.asked.load(Ordering::Relaxed) >= 1502 && progress().unchecked_blocks == 0
+    })
+    .await;
+    (cluster, peers, rebalancer)
+}
+
+#[tokio::test]
+async fn a_deletion_asks_nothing_about_other_volumes() {
+    let (cluster, peers, _rebalancer) = counted_store().await;
+    let (before, dead) = (peers.asked.load(Ordering::Relaxed), block_of(2, 1));
+    cluster.create_volume(2, None).await;
+    cluster.pool.put(vec![peer(1), peer(2)], dead, Epoch(1), content(1)).await.unwrap();
+    delete_volume(&cluster, 2).await;
+    eventually("the block is dropped", || !cluster.nodes[0].holds(dead)).await;
+    // A log without a peer starts a pass, whose end shows.
+    open_window(&cluster, 2, &[peer(2)]).await;
+    wait_for_count(&cluster).await;
+    assert!(peers.asked.load(Ordering::Relaxed) <= before + 1);
+}
+
+#[tokio::test]
+async fn writes_during_an_outage_cost_no_count_of_the_other_blocks() {
+    let (mut cluster, peers, _rebalancer) = counted_store().await;
+    cluster.nodes[1].kill().await;
+    let incomplete = || cluster.nodes[0].server.service().progress().redundancy.incomplete;
+    eventually("the outage is counted", || incomplete() == 1500).await;
+    let before = peers.asked.load(Ordering::Relaxed);
+    cluster.pool.put(vec![peer(1)], block(1501), Epoch(1), content(1)).await.unwrap();
+    open_window(&cluster, 2, &[peer(2)]).await;
+    eventually("the new block is counted", || incomplete() == 1501).await;
+    assert_eq!(peers.asked.load(Ordering::Relaxed), before + 1);
+}
+
+async fn wait_for_count(cluster: &Cluster) {
+    cluster.view.catch_up().await.unwrap();
+    let (now, service) = (cluster.view.read().revision(), cluster.nodes[0].server.service());
+    eventually("the count is current", || service.progress().counted_revision >= now).await;
+}
+
+#[tokio::test]
+async fn a_deleted_volume_is_dropped_while_moves_wait() {
+    let cluster = Cluster::start(2, 1, 1).await;
+    cluster.create_volume(1, None).await;
+    store_blocks(&cluster, 10).await;
+    cluster.create_volume(2, None).await;
+    cluster.pool.put(vec![peer(1)], block_of(2, 1), Epoch(1), content(1)).await.unwrap();
+    let slow = torus_metadata_core::Healing { rebuild_rate: Some(1), ..Default::default() };
+    cluster.metadata.execute(Command::SetHealing(slow)).await.unwrap();
+    let _daemons = start_daemons(&cluster);
+    set_ring(&cluster.metadata, 3, 1, [2]).await;
+    let to_move = || cluster.nodes[0].server.service().progress().blocks_to_move;
+    eventually("the moves have begun", || to_move() > 10).await;
+    delete_volume(&cluster, 2).await;
+    eventually("the block is dropped", || !cluster.nodes[0].holds(block_of(2, 1))).await;
+    assert!(to_move() > 10);
+}
