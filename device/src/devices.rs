@@ -16,7 +16,7 @@ pub struct Devices {
 
 impl Devices {
     pub fn new(services: Services, options: Options) -> Self {
-        Self { opener: Opener { services, options, asks_for_lock: true }, slots: Slots::default() }
+        Self { opener: Opener::new(services, options), slots: Slots::default() }
     }
 
     pub fn services(&self) -> &Services {

@@ -17,9 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use torus_base::{chain, poll_while};
 use torus_blockstore::Epoch;
@@ -37,6 +37,10 @@ use crate::position::ResumeState;
 const RETRY: Duration = Duration::from_millis(250);
 /// How often to look whether all requests have ended before a handover.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
+/// How many volumes are opened at the same time. Each needs several commits of the metadata.
+const OPENING_MAX: usize = 64;
+/// An opening that takes longer probably waits for a peer, and lets the next one begin.
+const TURN: Duration = Duration::from_secs(3);
 
 /// How volumes and snapshots are opened.
 #[derive(Clone)]
@@ -45,9 +49,19 @@ pub(crate) struct Opener {
     pub(crate) options: Options,
     /// Whether another host is asked to hand a shared volume over.
     pub(crate) asks_for_lock: bool,
+    turns: Arc<Semaphore>,
 }
 
 impl Opener {
+    pub(crate) fn new(services: Services, options: Options) -> Self {
+        Self {
+            services,
+            options,
+            asks_for_lock: true,
+            turns: Arc::new(Semaphore::new(OPENING_MAX)),
+        }
+    }
+
     pub(crate) async fn open(
         &self,
         name: &str,
@@ -107,12 +121,20 @@ impl Opener {
         let services = self.services.clone();
         let options = self.options.clone();
         match name.parse() {
-            Ok(Source::Volume(name)) => open(services, &name, options).await,
+            Ok(Source::Volume(name)) => self.in_turn(open(services, &name, options)).await,
             Ok(Source::Snapshot(SnapshotName { volume, snapshot })) => {
-                open_snapshot(services, &volume, &snapshot, options).await
+                self.in_turn(open_snapshot(services, &volume, &snapshot, options)).await
             }
             Err(_) => Err(OpenError::NoSuchVolume { name: name.to_owned() }),
         }
+    }
+
+    async fn in_turn<T>(&self, opening: impl Future<Output = T>) -> T {
+        let turn = self.turns.acquire().await;
+        let mut opening = Box::pin(opening);
+        let quick = timeout(TURN, &mut opening).await;
+        drop(turn);
+        if let Ok(opened) = quick { opened } else { opening.await }
     }
 
     /// Waits for a request for a volume that was handed over. Returns the volume if it was taken back before that, for the hook.

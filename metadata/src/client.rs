@@ -72,6 +72,8 @@ struct Shared {
     contacts: Mutex<Contacts>,
     request_ids: RequestIdPool,
     renewals: Renewals,
+    /// Held by the one command that looks for a way around the silent leader.
+    scout: tokio::sync::Mutex<()>,
     local: Option<Local>,
 }
 
@@ -231,7 +233,7 @@ impl Client {
         let contacts = Mutex::new(Contacts::new(addresses, dial));
         let request_ids = RequestIdPool::default();
         let renewals = Renewals::default();
-        let shared = Shared { contacts, request_ids, renewals, local };
+        let shared = Shared { contacts, request_ids, renewals, scout: Default::default(), local };
         let freshness = Freshness::Linearizable;
         Self {
             shared: Arc::new(shared),
@@ -307,11 +309,15 @@ impl Client {
 
     /// Offers a command to the other members while `silent` does not answer. Long before the attempt times out, they
     /// have either elected a new leader, or can pass the command on to the old one.
+    ///
+    /// The leader may only be slow. So one command asks at a time, and the others follow when it has found a way.
     async fn ask_others(&self, silent: &str, call: &Call, is_offered: &AtomicBool) -> Reply {
         if !matches!(call, Call::Execute(..)) || self.local_only || self.is_relayed {
             return std::future::pending().await;
         }
         tokio::time::sleep(PAUSE_MAX).await;
+        let scouting = self.shared.scout.lock().await;
+        let _scouting = (!self.contacts(|it| it.has_other_leader(silent))).then_some(scouting);
         is_offered.store(true, Ordering::Relaxed);
         // A leader that is only slow gets each relayed command twice, so that begins later.
         let relayed = tokio::time::sleep(PAUSE_MAX).then(|()| self.offer(silent, call, true));
@@ -391,8 +397,12 @@ impl Client {
             let CallReply { result, members, time_micros } = match answer {
                 Ok(Ok(answer)) => answer.into_inner(),
                 Ok(Err(status)) => {
-                    contacts.unreachable(address);
-                    return Err(status.into());
+                    let error = AttemptError::from(status);
+                    // An older member does not understand every query.
+                    if !matches!(error, AttemptError::Malformed) {
+                        contacts.unreachable(address);
+                    }
+                    return Err(error);
                 }
                 Err(_) => {
                     contacts.unreachable(address);

@@ -33,6 +33,7 @@ mod operator;
 mod probes;
 #[cfg(feature = "raft")]
 mod recovery;
+mod repeats;
 mod sessions;
 mod status;
 #[cfg(test)]

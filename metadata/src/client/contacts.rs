@@ -101,6 +101,11 @@ impl Contacts {
         self.leader = Some(address.to_owned());
     }
 
+    /// Whether a member other than this one has last answered for the leader.
+    pub(super) fn has_other_leader(&self, address: &str) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader != address)
+    }
+
     pub(super) fn prefer(&mut self, address: &str) {
         self.preferred = Some(address.to_owned());
     }

@@ -76,8 +76,9 @@ async fn execute(
     let node = core.ready_leader().await?;
     // Every risky command of a user has an entry for the audit trail, and none of a daemon has.
     if !(audit.is_some() && command.needs_admission() && core.assessor.is_present()) {
-        let proposal = core.proposal(request, command, audit);
-        return core.execute(&node, &proposal).await.map(Reply::Response);
+        let (proposal, leader) = (core.proposal(request, command, audit), Arc::clone(core));
+        let commit = async move { leader.execute(&node, &proposal).await };
+        return core.repeats.join(request, commit.boxed()).await.map(Reply::Response);
     }
     // An older member has relayed the call, so the role of its user is unknown.
     let force = force.unwrap_or_else(|| Force::of_older_program(&command, true));

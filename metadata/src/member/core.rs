@@ -18,6 +18,7 @@ use uuid::Uuid;
 use super::checks::Checks;
 use super::machine::Applier;
 use super::operator::OperatorRequest;
+use super::repeats::Repeats;
 use super::transport::SharedTransport;
 use super::{MemberOptions, MemberState, Tuning};
 use crate::codec;
@@ -69,6 +70,7 @@ pub(super) struct Core {
     pub(super) change_lock: Semaphore,
     pub(super) assessor: Assessor,
     pub(super) checks: Checks,
+    pub(super) repeats: Repeats,
     pub(super) activity: ActivityTracker,
     pub(super) commits: Mutex<Latency>,
     pub(super) log_filter: watch::Sender<String>,
@@ -112,6 +114,7 @@ impl Core {
             change_lock: Semaphore::new(1),
             assessor: Assessor::default(),
             checks: Checks::default(),
+            repeats: Repeats::default(),
             activity: ActivityTracker::new(),
             commits: Mutex::default(),
             log_filter: watch::Sender::default(),

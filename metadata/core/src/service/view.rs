@@ -26,6 +26,8 @@ use crate::service::{MetadataService, WatchItem};
 /// The pause of a view of all volumes after some have changed. Busy writers cause hundreds of changes per second,
 /// and batches save CPU time.
 const VOLUMES_DELAY: Duration = Duration::from_millis(20);
+/// The least time between two watches. Volumes that are opened together share a new one.
+const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The most changes that are applied at once.
 const BATCH: usize = 1024;
 
@@ -136,6 +138,7 @@ impl Shared {
     async fn run(self: Arc<Self>) {
         loop {
             let (from, filter) = self.write().begin_watch();
+            let next_watch = tokio::time::sleep(WATCH_INTERVAL);
             let has_all = filter.volumes.is_none();
             let mut items = follow(Arc::clone(&self.service), from, filter).ready_chunks(BATCH);
             while !self.write().needs_new_watch() {
@@ -163,6 +166,7 @@ impl Shared {
                     tokio::time::sleep(VOLUMES_DELAY).await;
                 }
             }
+            next_watch.await;
         }
     }
 }
