@@ -54,7 +54,15 @@ impl Store {
         live: BTreeSet<String>,
         current: &BTreeMap<String, String>,
     ) -> Result<(Names, Answer)> {
-        let (mut backups, damaged) = self.backups().await?;
+        let wanted: BTreeSet<_> =
+            choice.names.iter().filter_map(|it| it.split('@').next()).collect();
+        let is_wanted = |newest: &Manifest| {
+            newest.series_names.as_ref().is_none_or(|names| {
+                names.iter().chain(current.get(&newest.folder)).any(|it| wanted.contains(&**it))
+            })
+        };
+        let (mut backups, damaged) =
+            self.backups((!wanted.is_empty()).then_some(is_wanted)).await?;
         for backup in &mut backups {
             backup.current_name = current.get(&backup.folder).cloned();
         }

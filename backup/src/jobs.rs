@@ -2,6 +2,9 @@
 //!
 //! A peer takes a part of a job by writing its session into it. When that session has ended, another peer takes it. The
 //! leader of the metadata plays no part.
+//!
+//! A race for a part would cost an entry in the log for each peer. So the peers have ranks for it: the first takes it at
+//! once, and the others only if it has waited.
 
 mod backup;
 mod catch_up;
@@ -35,6 +38,12 @@ use crate::{Agent, Error, Job, JobRunner, Plan, Row, StoreSettings, Tables, Work
 
 /// How often a peer looks at its own copy of the records while a part waits or sends.
 const BUSY_TICK: Duration = Duration::from_millis(50);
+/// How long a part waits for a peer before the one of the next rank may take it.
+const RANK_DELAY: Duration = Duration::from_secs(1);
+/// After this many delays, any peer may take it.
+const RANKS_MAX: u32 = 5;
+/// A part that has waited this long comes before newer ones, whatever the ranks are.
+const OVERDUE: Duration = Duration::from_secs(60);
 /// How soon new volumes and labels get their defaults.
 const LABEL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -51,6 +60,18 @@ fn class(job: &Job, part: usize) -> (Class, usize) {
         Work::Fill { .. } | Work::Mirror(_) => usize::MAX,
     };
     ((job.work.kind(), job.store.clone(), part > 0), places)
+}
+
+/// The rank of this peer for a part. `None` if it must not take it.
+fn rank(share: &Share, job: &Job, part: usize) -> Option<u32> {
+    match job.work {
+        // Perhaps only some peers can do it.
+        _ if job.failure.is_some() => Some(0),
+        // The peer that finds a schedule due also dates its snapshots. Clocks that differ would cause more copies, and
+        // so expire others early.
+        Work::Snapshots | Work::Backup { begun: None, .. } => share.is_first().then_some(0),
+        _ => share.rank(job.id.wrapping_add(part as u64)).try_into().ok(),
+    }
 }
 
 /// Does the work of a task. Returns whether it has ended well.
@@ -85,6 +106,8 @@ struct JobsWorker<'a> {
     /// Ends when the records may have changed since the last run began.
     changed: LocalBoxFuture<'a, ()>,
     jobs: JobRunner<Job, u64, Class>,
+    /// Since when this peer has seen each open part, by its job and number.
+    open_since: BTreeMap<(u64, usize), Instant>,
     plans: Known<Plan>,
     stores: Known<StoreSettings>,
     rates: BTreeMap<Option<String>, Rc<RateLimit>>,
@@ -176,6 +199,7 @@ impl<'a> JobsWorker<'a> {
             has_work: true,
             changed: agent.host.changed(),
             jobs: JobRunner::default(),
+            open_since: BTreeMap::new(),
             plans: Known::default(),
             stores: Known::default(),
             rates: BTreeMap::new(),
@@ -225,24 +249,28 @@ impl<'a> JobsWorker<'a> {
         Ok(true)
     }
 
-    /// The part that has waited longest, of those that this peer has a place for.
-    fn choose(&self, share: &Share) -> Option<(Row<Job>, usize)> {
+    /// Of the parts that this peer may take and has a place for, the best-ranked, and then the oldest.
+    fn choose(&mut self, share: &Share) -> Option<(Row<Job>, usize)> {
+        let (seen, now) = (std::mem::take(&mut self.open_since), Instant::now());
         let open = self.jobs.rows().values().filter_map(|row| {
             let job = &row.value;
             let part = job
                 .open_part(|session| share.is_of_other(session))
                 .filter(|_| self.jobs.may_claim(&job.id))?;
-            // The peer that finds a schedule due also dates its snapshots. Clocks that differ would cause more copies, and
-            // so expire others early.
-            let reads_clock =
-                matches!(job.work, Work::Snapshots | Work::Backup { begun: None, .. });
-            if reads_clock && !share.is_first() && job.failure.is_none() {
-                return None;
-            }
+            let since = seen.get(&(job.id, part)).copied().unwrap_or(now);
+            self.open_since.insert((job.id, part), since);
+            let rank = rank(share, job, part)?;
+            let is_due = since + RANK_DELAY * RANKS_MAX.min(rank) <= now;
             let (class, places) = class(job, part);
-            (self.jobs.running().filter(|it| **it == class).count() < places).then_some((row, part))
+            let has_place = self.jobs.running().filter(|it| **it == class).count() < places;
+            (is_due && has_place).then_some((
+                if now - since < OVERDUE { rank } else { 0 },
+                row,
+                part,
+            ))
         });
-        open.min_by_key(|(row, _)| row.revision).map(|(row, part)| (row.clone(), part))
+        let best = open.min_by_key(|(rank, row, _)| (*rank, row.revision));
+        best.map(|(_, row, part)| (row.clone(), part))
     }
 
     /// Divides the rate of each store by the peers that may send to it.

@@ -1,6 +1,6 @@
 //! Manifests, which make backups exist. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 use torus_blockstore::{BlockSpec, VolumeId};
@@ -74,6 +74,9 @@ pub struct Manifest {
     /// Only in answers: the bytes of the pages that no other backup needs, before compression.
     #[n(11)]
     pub frees: Option<u64>,
+    /// The names of the volume in this backup and in all earlier ones of its series. `None`: they are not known.
+    #[n(12)]
+    pub(crate) series_names: Option<BTreeSet<String>>,
 }
 
 impl Description {
@@ -225,6 +228,7 @@ pub(crate) mod tests {
             plans: BTreeMap::new(),
             current_name: words.get(6).map(|it| (*it).to_owned()),
             frees: None,
+            series_names: None,
         }
     }
 }

@@ -27,6 +27,7 @@ use torus_volume::StoredPage;
 use crate::error::Result;
 use crate::ids::ObjectId;
 use crate::segment::{Pack, Root, Segment};
+use crate::store::backend::parent;
 use crate::store::{IN_FLIGHT, LABEL, Store};
 use crate::tables::{decode, retry_on_conflict};
 use crate::{Error, Manifest};
@@ -86,10 +87,29 @@ impl Store {
         Folder { store: self, name }
     }
 
-    /// All backups, and the errors of damaged manifests. Those must not keep anybody from the others.
-    pub(crate) async fn backups(&self) -> Result<(Vec<Manifest>, Vec<Error>)> {
+    /// The backups, and the errors of damaged manifests. Those must not keep anybody from the others.
+    ///
+    /// With `is_wanted`, it reads only the newest manifest of each series, and the others unless that returns `false`.
+    pub(crate) async fn backups(
+        &self,
+        is_wanted: Option<impl Fn(&Manifest) -> bool>,
+    ) -> Result<(Vec<Manifest>, Vec<Error>)> {
+        let read = retry_on_conflict(async || {
+            let mut names = self.index_names(LABEL, MANIFEST).await?;
+            if let Some(is_wanted) = &is_wanted {
+                names.sort_by_key(|name| number_of(name, MANIFEST));
+                let newest: BTreeMap<_, _> =
+                    names.iter().map(|it| (parent(it), it.clone())).collect();
+                let found = self.read_all::<Manifest>(newest.values().cloned().collect()).await?;
+                let series = newest.into_keys().zip(found);
+                let wanted = series.filter(|(_, it)| it.as_ref().ok().is_none_or(is_wanted));
+                let wanted: BTreeSet<_> = wanted.map(|(folder, _)| folder.to_owned()).collect();
+                names.retain(|name| wanted.contains(parent(name)));
+            }
+            self.read_all(names).await
+        });
         let (mut backups, mut damaged) = (Vec::new(), Vec::new());
-        for found in self.read_index(LABEL, MANIFEST).await? {
+        for found in read.await? {
             match found {
                 Err(error) if error.is_damage() => damaged.push(error),
                 found => backups.push(found?),
@@ -104,20 +124,25 @@ impl Store {
         last: &str,
         kind: &str,
     ) -> Result<Vec<Result<T>>> {
-        retry_on_conflict(async || {
-            let names = self
-                .list_up_to(last)
-                .await?
-                .into_iter()
-                .filter(|name| number_of(name, kind).is_some());
-            let reads = stream::iter(names).map(async |name| match self.get(&name).await {
-                Err(error) if error.is_damage() => Ok(Err(error)),
-                // It counts as deleted only when the list says so too.
-                found => found?.map(Ok).ok_or(Error::from(Refusal::Conflict)),
-            });
-            reads.buffered(IN_FLIGHT).try_collect().await
-        })
-        .await
+        retry_on_conflict(async || self.read_all(self.index_names(last, kind).await?).await).await
+    }
+
+    async fn index_names(&self, last: &str, kind: &str) -> Result<Vec<String>> {
+        let mut names = self.list_up_to(last).await?;
+        names.retain(|name| number_of(name, kind).is_some());
+        Ok(names)
+    }
+
+    /// Fails with a conflict if an object is gone: it counts as deleted only when the list says so too.
+    async fn read_all<T: for<'b> Decode<'b, ()>>(
+        &self,
+        names: Vec<String>,
+    ) -> Result<Vec<Result<T>>> {
+        let reads = stream::iter(names).map(async |name| match self.get(&name).await {
+            Err(error) if error.is_damage() => Ok(Err(error)),
+            found => found?.map(Ok).ok_or(Error::from(Refusal::Conflict)),
+        });
+        reads.buffered(IN_FLIGHT).try_collect().await
     }
 }
 
@@ -159,6 +184,18 @@ impl Folder<'_> {
     pub(crate) async fn numbers(self) -> Result<BTreeSet<u64>> {
         let names = self.store.list_up_to(&self.index("state")).await?;
         Ok(names.iter().filter_map(|name| number_of(name, MANIFEST)).collect())
+    }
+
+    /// The [`Manifest::series_names`] for a new backup of a volume with the name `own`.
+    pub(crate) async fn volume_names(self, own: &str) -> Result<Option<BTreeSet<String>>> {
+        if let Some(last) = self.numbers().await?.pop_last()
+            && let Ok(Some(Manifest { series_names: Some(names), .. })) = self.manifest(last).await
+            && names.contains(own)
+        {
+            return Ok(Some(names));
+        }
+        let earlier = self.manifests().await?.into_iter().map(|it| Some(it.ok()?.volume.name));
+        Ok(earlier.chain([Some(own.to_owned())]).collect())
     }
 
     pub(crate) async fn root(self, id: ObjectId) -> Result<Root> {

@@ -19,6 +19,15 @@ use crate::{Description, Error, Job, Manifest, Part, Plan, Point, Row, Series, W
 
 /// Peers that send one backup.
 const SHARES_MAX: usize = 8;
+/// The least data in a volume for each peer that sends it.
+const SHARE_BYTES: u64 = 1 << 20;
+
+/// How many peers can usefully send a volume: one for each segment, unless it is nearly empty.
+fn shares_of(volume: &Volume) -> u64 {
+    let own = volume.head.as_ref().map_or(0, |head| head.used_bytes);
+    let data = if volume.parent.is_some() { volume.size } else { own };
+    volume.size.div_ceil(SEGMENT_PAGES * u64::from(PAGE)).min(1 + data / SHARE_BYTES)
+}
 
 fn snapshot_name(task: &Task, point: &Point) -> String {
     Series::prefix(task.store()) + &point.name
@@ -56,10 +65,10 @@ pub(super) async fn begin(task: &Task, is_full: bool) -> Result<()> {
         )
         .await?;
     agent.tables.update(&task.job.key, |plan: &mut Plan| plan.last_ms = point.at_ms).await?;
-    let segments: u64 =
-        volumes.iter().map(|it| it.size.div_ceil(SEGMENT_PAGES * u64::from(PAGE))).sum();
+    // The snapshots have moved the heads.
+    let useful: u64 = agent.volumes(ids).await?.iter().map(shares_of).sum();
     let peers = agent.share().map_or(1, |share| share.peers());
-    let shares = (0..segments).take(SHARES_MAX.min(peers)).count();
+    let shares = (0..useful).take(SHARES_MAX.min(peers)).count();
     let begun = Begun { point, number, bases };
     task.end_part(|job| {
         job.work = Work::Backup { is_full, begun: Some(begun.clone()) };
@@ -265,12 +274,15 @@ impl Backup<'_> {
             plan.volumes.contains(&volume.id)
                 && plan.store.as_ref().is_none_or(|it| it == task.store())
         };
+        let description = Description { size, ..Description::of(volume.clone()) };
+        // Without them, questions about other volumes only take longer. The next backup tries again.
+        let series_names = folder.volume_names(&description.name).await.ok().flatten();
         Ok(Manifest {
             cluster: task.agent.global.cluster,
             folder: folder.name.to_owned(),
             number: self.begun.number,
             point: self.begun.point.clone(),
-            volume: Description { size, ..Description::of(volume.clone()) },
+            volume: description,
             root,
             sent_bytes,
             is_scheduled: plans.iter().any(|it| it.key == task.job.key),
@@ -282,6 +294,7 @@ impl Backup<'_> {
                 .collect(),
             current_name: None,
             frees: None,
+            series_names,
         })
     }
 

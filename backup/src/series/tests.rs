@@ -120,3 +120,28 @@ async fn a_backup_frees_only_what_no_other_needs() {
     }
     assert_eq!(folder.own_bytes().await.unwrap(), [(1, 0), (2, 4096), (4, 4096)].into());
 }
+
+#[tokio::test]
+async fn a_name_is_found_without_reading_the_series_that_never_had_it() {
+    let store = Store::in_memory(Box::new(InMemory::new())).await;
+    // The volume of series c was renamed twice, and an older release has made the backups of d.
+    for backup in "a/db/1 a/db/2 b/log/3 b/log/4 c/x/5 c/db/6 c/y/7 d/db/8 d/z/9".split(' ') {
+        let mut manifest = manifest(&format!("1/{backup}/a"));
+        let name = manifest.folder.clone();
+        let folder = store.folder(&name);
+        folder.begin(manifest.number, None).await.unwrap();
+        if name != "d" {
+            manifest.series_names = folder.volume_names(&manifest.volume.name).await.unwrap();
+        }
+        folder.end(&manifest).await.unwrap();
+    }
+    store.write(&store.folder("b").manifest_name(3), "?".into()).await.unwrap();
+    let choose = async |name: &str| {
+        let choice =
+            crate::Choice { store: String::new(), names: vec![name.to_owned()], origin: None };
+        let (_, answer) = store.choose(&choice, BTreeSet::new(), &BTreeMap::new()).await.unwrap();
+        (Vec::from_iter(answer.backups.iter().map(|it| it.number)), answer.warnings.len())
+    };
+    assert_eq!(choose("db").await, (vec![1, 2, 6, 8], 0));
+    assert_eq!(choose("log").await, (vec![4], 1));
+}

@@ -97,7 +97,7 @@ pub(super) fn is_half_written(name: &str) -> bool {
 }
 
 /// The folder of an object or of a folder. It is empty at the top.
-pub(super) fn parent(name: &str) -> &str {
+pub(crate) fn parent(name: &str) -> &str {
     name.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 

@@ -1,7 +1,7 @@
 //! The newest incidents. They are numbered from 1.
 
 use super::{Change, State};
-use crate::model::{Answer, Incident, Refusal};
+use crate::model::{Answer, FeatureLevel, Incident, Refusal};
 
 const KEPT: usize = 2000;
 
@@ -11,9 +11,17 @@ impl State {
         let last = self.incidents.back().map_or(0, |(number, _)| *number);
         self.incidents.push_back((last + 1, incident));
         if self.incidents.len() > KEPT {
-            self.incidents.pop_front();
+            self.incidents.remove(self.least_needed_incident());
         }
         Change::nothing()
+    }
+
+    /// The oldest. But successful jobs displace other incidents from at most half of the list.
+    fn least_needed_incident(&self) -> usize {
+        let is_routine = |(_, incident): &(u64, Incident)| incident.kind.ends_with("-done");
+        let has_too_many = self.level >= FeatureLevel::ADMISSION
+            && self.incidents.iter().filter(|it| is_routine(it)).count() > KEPT / 2;
+        self.incidents.iter().position(is_routine).filter(|_| has_too_many).unwrap_or(0)
     }
 
     /// The time of the newest incident or change by a user, in milliseconds since 1970.
@@ -45,5 +53,17 @@ mod tests {
             other => panic!("{other:?}"),
         };
         assert_eq!([first(0), first(99), first(2005)], [Some((6, 6)), Some((100, 100)), None]);
+    }
+
+    #[test]
+    fn successes_do_not_push_a_failure_out() {
+        let mut state = State { level: FeatureLevel::ADMISSION, ..State::default() };
+        for kind in ["backup-failed"].into_iter().chain(["backup-done"; 2 * KEPT]) {
+            let [subject, message] = Default::default();
+            state
+                .record_incident(Incident { at_ms: 0, kind: kind.to_owned(), subject, message })
+                .unwrap();
+        }
+        assert_eq!((state.incidents.len(), &*state.incidents[0].1.kind), (KEPT, "backup-failed"));
     }
 }

@@ -32,6 +32,12 @@ impl Share {
         volume.get() % self.sessions.len() as u64 == self.position as u64
     }
 
+    /// How many peers come before this one for the work with this number. Each peer has another rank.
+    pub fn rank(&self, work: u64) -> usize {
+        let first = usize::try_from(work % self.peers() as u64).unwrap_or(0);
+        (self.position + self.peers() - first) % self.peers()
+    }
+
     /// How many peers are present.
     pub fn peers(&self) -> usize {
         self.sessions.len()
