@@ -273,6 +273,11 @@ impl Cluster {
         self.query(Queries::live_volumes).await
     }
 
+    /// At least this volume, its ancestors and its descendants.
+    pub async fn family(&self, volume: &Volume) -> Result<Vec<Volume>, Failure> {
+        self.query(|meta| meta.family(volume.id)).await
+    }
+
     /// The deleted volumes that can be brought back, in the order of their deletion.
     pub async fn trash(&self) -> Result<Vec<Volume>, Failure> {
         Ok(self.query(Queries::volumes).await?.trash().cloned().collect())

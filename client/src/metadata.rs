@@ -64,6 +64,13 @@ impl Metadata {
         this.with(cluster, volumes).await
     }
 
+    /// The same, but of the volumes it may have only the [family](Cluster::family) of this one.
+    pub async fn around(cluster: &Cluster, volume: &Volume) -> Result<Self, Failure> {
+        let (this, family) =
+            tokio::try_join!(Self::without_volumes(cluster), cluster.family(volume))?;
+        this.with(cluster, family).await
+    }
+
     /// Adds these volumes, and what else their states depend on.
     pub async fn with(mut self, cluster: &Cluster, volumes: Vec<Volume>) -> Result<Self, Failure> {
         for version in self.ring.former_versions(&volumes) {

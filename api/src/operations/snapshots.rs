@@ -123,9 +123,8 @@ impl OfSnapshot {
 }
 
 async fn list(call: &Call, filter: Filter, _: Empty) -> Result<Snapshots, Failure> {
-    let (volume, all) =
-        (call.cluster.volume(&filter.volume.0).await?, call.cluster.volumes().await?);
-    let mut found = records::volume(&volume, &all).snapshots;
+    let volume = call.cluster.volume(&filter.volume.0).await?;
+    let mut found = records::volume(&volume, &call.cluster.family(&volume).await?).snapshots;
     found.retain(|it| filter.name.iter().all(|pattern| selection::matches(pattern, &it.name)));
     let mut own = BTreeMap::new();
     if filter.measure {
@@ -141,7 +140,7 @@ async fn list(call: &Call, filter: Filter, _: Empty) -> Result<Snapshots, Failur
 
 async fn show(call: &Call, path: OfSnapshot, _: Empty) -> Result<SnapshotRecord, Failure> {
     let (volume, snapshot) = snapshots::find(&call.cluster, &path.name(call).await?).await?;
-    Ok(records::snapshot(&volume, &snapshot, &call.cluster.volumes().await?))
+    Ok(records::snapshot(&volume, &snapshot, &call.cluster.family(&volume).await?))
 }
 
 async fn create(

@@ -206,7 +206,8 @@ pub(super) fn list_trash() -> Operation {
 }
 
 async fn show(call: &Call, path: OfVolume, _: Empty) -> Result<ListedRecord, Failure> {
-    let (volume, metadata) = (path.find(call).await?, Metadata::read(&call.cluster).await?);
+    let volume = path.find(call).await?;
+    let metadata = Metadata::around(&call.cluster, &volume).await?;
     let loss = losses::describe(&call.cluster, &volume, &metadata).await?;
     Ok(ListedRecord { loss, ..shown(&volume, &metadata) })
 }

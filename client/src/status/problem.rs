@@ -170,6 +170,8 @@ pub enum ProblemCode {
     CodingPaused,
     /// The default classes or code need more peers than there are, so new volumes are refused.
     DefaultsUnusable,
+    /// A clone has many ancestors.
+    CloneChainDeep,
     /// An import that was killed left a volume.
     ImportLeft,
     /// A mirror has no complete copy yet.

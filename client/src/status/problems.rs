@@ -3,6 +3,7 @@
 
 mod absent;
 mod backups;
+mod chains;
 mod classes;
 mod clients;
 mod codes;
@@ -59,6 +60,7 @@ fn find(group: &Group, store: Option<&Store>) -> Vec<Problem> {
             problems.extend(room::of_room(store));
             problems.extend(homes::of_homes(store));
             problems.extend(history::of_histories(store));
+            problems.extend(chains::of_chains(&store.metadata.volumes));
             problems.extend(codes::of_codes(store));
             problems.extend(forecast::of_forecast(&store.peers.free));
             problems.extend(maintenance::of_maintenance(&store.metadata));

@@ -173,7 +173,7 @@ async fn check_new(
     let has = |group| settings.iter().any(|it| row_of(it).group == group);
     let warnings = async {
         let metadata = if volume.parent.is_some() && has(Group::Copies) {
-            Metadata::read(cluster).await?
+            Metadata::around(cluster, volume).await?
         } else if volume.classes.are_set() || has(Group::Storage) {
             Metadata::without_volumes(cluster).await?
         } else {

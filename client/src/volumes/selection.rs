@@ -2,7 +2,7 @@
 //!
 //! All names are looked up first, so a command with a wrong one changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::VolumeId;
 use torus_metadata::{Refusal, Snapshot, Volume};
@@ -45,6 +45,25 @@ pub fn check_labels(labels: &[String]) -> Result<(), Failure> {
 /// The volumes with these names, or all if there is no name.
 pub async fn volumes_or_all(cluster: &Cluster, names: &[String]) -> Result<Vec<Volume>, Failure> {
     if names.is_empty() { cluster.volumes().await } else { volumes(cluster, names).await }
+}
+
+/// A list that has the families of the volumes that these names or patterns stand for. It is short for a single name.
+pub async fn candidates<'a>(
+    cluster: &Cluster,
+    names: impl IntoIterator<Item = &'a str>,
+) -> Result<Vec<Volume>, Failure> {
+    let names = Vec::from_iter(BTreeSet::from_iter(names));
+    if let [name] = names[..]
+        && !is_pattern(name)
+    {
+        match cluster.volume(name).await {
+            Ok(volume) => return cluster.family(&volume).await,
+            // Callers say that in their own words.
+            Err(failure) if failure.code() == Code::NotFound => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    cluster.volumes().await
 }
 
 /// The volumes with these names, each once. Clones come before their parents.

@@ -313,7 +313,7 @@ pub(crate) async fn check_deleted(cluster: &Cluster, response: Response) -> Resu
                 Some(_) => (name.volume, &volume.snapshots[..]),
                 None => (name.to_string(), slice::from_ref(&snapshot)),
             };
-            let volumes = cluster.volumes().await?;
+            let volumes = cluster.family(&volume).await?;
             let steps = shared.iter().flat_map(|it| steps_to_release(&volume, it, &volumes));
             let steps = Vec::from_iter(steps).join(", ");
             Err(Failure::new(Code::HasDependents, format!("clones share the data of {name}"))

@@ -238,6 +238,20 @@ impl State {
                 sacrifices: self.sacrifices.clone(),
             },
             Query::Volumes => self.list(self.volumes.values().chain(self.trash.values())),
+            Query::LiveVolumes => self.list(self.volumes.values()),
+            Query::Family(id) => self.list(self.volumes.family(*id).into_values()),
+            Query::Deleted(ids) => {
+                let is_deleted = |id: &VolumeId| {
+                    id.get() <= self.last_volume_id
+                        && !self.volumes.contains_key(id)
+                        && !self.trash.contains_key(id)
+                        && !self.lost.iter().any(|lost| lost.contains(&id.get()))
+                };
+                Answer::Deleted {
+                    volumes: ids.iter().copied().filter(is_deleted).collect(),
+                    revision,
+                }
+            }
             Query::VolumesFrom(first) => {
                 let mut rest = self.volumes.range(*first..);
                 let volumes = rest.by_ref().take(PAGE_VOLUMES).cloned().collect();

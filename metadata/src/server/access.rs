@@ -100,6 +100,9 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
         Call::Query(query, _) => match query {
             Query::Cluster
             | Query::Volumes
+            | Query::LiveVolumes
+            | Query::Family(_)
+            | Query::Deleted(_)
             | Query::VolumesFrom(_)
             | Query::VolumeByName(_)
             | Query::VolumeById(_)

@@ -3,6 +3,7 @@
 use super::*;
 use crate::codes::wait_for_coded;
 use crate::copies::Nas;
+use crate::history::next_second;
 use crate::states::damage_page;
 
 /// Starts the daemons that a message names, of those that are `down`.
@@ -113,6 +114,7 @@ fn a_history_whose_lost_page_is_not_in_the_last_backup_is_given_up() {
     // The second backup replaces the snapshot of the first.
     for letter in *b"ab" {
         client.write_through(0, &vec![letter; 1 << 20]).unwrap();
+        next_second();
         cluster.torusctl("backup create db").success();
     }
     damage_page(cluster, b'a');
@@ -171,4 +173,16 @@ fn copies_return_after_an_emergency() {
     cluster.torusctl("ring set-replication 1").success();
     add_disk(cluster, 3, &["--class", "ssd"]);
     follow_command(cluster, "fewer-copies", "ring set-replication 2");
+}
+
+#[test]
+fn a_clone_with_many_ancestors_is_flattened() {
+    let cluster = &mut start(&[1], 1);
+    cluster.fill("v0", 1, "d");
+    for depth in 0..17 {
+        cluster.snapshot(&[&format!("v{depth}@base")]);
+        cluster.torusctl(&format!("volume clone v{depth}@base v{}", depth + 1)).success();
+    }
+    follow_command(cluster, "clone-chain-deep", "volume flatten v17");
+    cluster.assert_filled("v17", 1, "d");
 }

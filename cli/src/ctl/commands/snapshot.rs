@@ -39,7 +39,7 @@ pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<
         SnapshotCommand::Protect { names, batch } => protect(cluster, names, batch, true).await,
         SnapshotCommand::Unprotect { names, batch } => protect(cluster, names, batch, false).await,
         SnapshotCommand::Delete { names, force, when_unused, batch, missing } => {
-            let all = &cluster.volumes().await?;
+            let all = &volumes_of(cluster, names).await?;
             let found = missing.narrow(names, async |it| selection::snapshots(all, it)).await?;
             missing.accept(
                 match selection::snapshots(all, &found).and_then(|it| batch.labelled(it)) {
@@ -53,6 +53,11 @@ pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<
     }
 }
 
+/// At least the volumes of these snapshots, with their clones.
+async fn volumes_of(cluster: &Cluster, names: &[SnapshotName]) -> Result<Vec<Volume>, Failure> {
+    selection::candidates(cluster, names.iter().map(|name| &*name.volume)).await
+}
+
 /// If only some snapshots of a group exist, the others could not show the same moment.
 async fn accept_all(
     cluster: &Cluster,
@@ -61,7 +66,7 @@ async fn accept_all(
     created: Result<Report, Failure>,
 ) -> Result<Report, Failure> {
     if existing.would_excuse(&created)
-        && selection::snapshots(&cluster.volumes().await?, names).is_err()
+        && selection::snapshots(&volumes_of(cluster, names).await?, names).is_err()
     {
         return created.map_err(|it| it.context("only some of these snapshots exist"));
     }
@@ -73,7 +78,7 @@ async fn restore_all(
     names: &[SnapshotName],
     batch: &Batch,
 ) -> Result<Report, Failure> {
-    let all = cluster.volumes().await?;
+    let all = volumes_of(cluster, names).await?;
     let chosen = batch.labelled(selection::snapshots(&all, names)?)?;
     if let Some(pair) = chosen.windows(2).find(|pair| pair[0].0.id == pair[1].0.id) {
         let volume = &pair[0].0.name;
@@ -167,7 +172,7 @@ async fn protect(
             .with_changed(is_protected != snapshot.is_protected))
     };
     let (all, verb) =
-        (cluster.volumes().await?, if is_protected { "protect" } else { "unprotect" });
+        (volumes_of(cluster, names).await?, if is_protected { "protect" } else { "unprotect" });
     batch.each(verb, names, &batch.labelled(selection::snapshots(&all, names)?)?, job).await
 }
 

@@ -58,6 +58,16 @@ pub enum Query {
     /// Needs level 11.
     #[n(16)]
     Ledger,
+    /// A volume with its ancestors and descendants outside of the trash. Members before level 11 know neither this query
+    /// nor the next two.
+    #[n(17)]
+    Family(#[n(0)] VolumeId),
+    /// The volumes outside of the trash.
+    #[n(18)]
+    LiveVolumes,
+    /// Which of these volumes were deleted for good.
+    #[n(19)]
+    Deleted(#[n(0)] Vec<VolumeId>),
 }
 
 /// The answer to a query, with the revision at which the state was read.
@@ -208,6 +218,13 @@ pub enum Answer {
         #[n(2)]
         revision: Revision,
     },
+    #[n(15)]
+    Deleted {
+        #[n(0)]
+        volumes: Vec<VolumeId>,
+        #[n(1)]
+        revision: Revision,
+    },
     /// May include tokens that have expired.
     #[n(7)]
     Tokens {
@@ -233,6 +250,7 @@ impl Answer {
             | Self::Tokens { revision, .. }
             | Self::Credentials { revision, .. }
             | Self::Ledger { revision, .. }
+            | Self::Deleted { revision, .. }
             | Self::Incidents { revision, .. }
             | Self::Record { revision, .. }
             | Self::Records { revision, .. }

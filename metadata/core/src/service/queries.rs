@@ -48,8 +48,9 @@ pub trait Queries: MetadataService {
         fn volumes() -> VolumeList =
             Query::Volumes, Answer::Volumes { volumes, last_volume_id, lost, revision, trash } =>
             VolumeList::new(volumes.into_iter().chain(trash), last_volume_id, lost, revision);
-        /// Those outside of the trash, in the order of their IDs.
-        fn live_volumes() -> Vec<Volume> = Query::Volumes, Answer::Volumes { volumes, .. } => volumes;
+        /// Those of `volumes` that were deleted for good, even if the user could not see them. Needs level 11.
+        fn deleted(volumes: Vec<VolumeId>) -> Vec<VolumeId> =
+            Query::Deleted(volumes), Answer::Deleted { volumes, .. } => volumes;
         /// A page of the volumes, and where the next one begins. It may be empty for a client.
         fn volumes_from(first: VolumeId) -> (Vec<Volume>, Option<VolumeId>) =
             Query::VolumesFrom(first), Answer::VolumePage { volumes, next, .. } => (volumes, next);
@@ -81,6 +82,31 @@ pub trait Queries: MetadataService {
             Query::Records(table, known), Answer::Records { records, revision } => Some(revision).zip(records);
         fn incidents(after: u64) -> Vec<(u64, Incident)> = Query::IncidentsAfter(after),
             Answer::Incidents { incidents, .. } => incidents;
+    }
+
+    /// The volumes outside of the trash, in the order of their IDs.
+    fn live_volumes(&self) -> BoxFuture<'_, Result<Vec<Volume>, Error>> {
+        some_volumes(self, Query::LiveVolumes).boxed()
+    }
+
+    /// The same, but it may leave out those that are neither this volume, nor its ancestors, nor its descendants.
+    fn family(&self, id: VolumeId) -> BoxFuture<'_, Result<Vec<Volume>, Error>> {
+        some_volumes(self, Query::Family(id)).boxed()
+    }
+}
+
+/// An older member does not understand the query, and is asked for all volumes.
+async fn some_volumes(
+    service: &(impl MetadataService + ?Sized),
+    query: Query,
+) -> Result<Vec<Volume>, Error> {
+    let answer = match service.query(query).await {
+        Err(Error::Protocol { .. }) => service.query(Query::Volumes).await,
+        answer => answer,
+    };
+    match answer? {
+        Answer::Volumes { volumes, .. } => Ok(volumes),
+        _ => Err(Error::Protocol { what: "the answer is for another query" }),
     }
 }
 

@@ -55,6 +55,19 @@ impl VolumeMap {
     pub(crate) fn range(&self, ids: RangeFrom<VolumeId>) -> impl Iterator<Item = &Volume> {
         self.0.range(ids).map(|(_, volume)| &**volume)
     }
+
+    /// A volume with its ancestors and descendants. A clone has a higher ID than its parent.
+    pub(crate) fn family(&self, id: VolumeId) -> BTreeMap<VolumeId, &Volume> {
+        let mut family = BTreeMap::new();
+        for volume in self.range(id..) {
+            if volume.id == id || volume.parent.is_some_and(|it| family.contains_key(&it.volume)) {
+                family.insert(volume.id, volume);
+            }
+        }
+        let ancestors = std::iter::successors(self.get(&id), |it| self.get(&it.parent?.volume));
+        family.extend(ancestors.map(|volume| (volume.id, volume)));
+        family
+    }
 }
 
 impl Index<&VolumeId> for VolumeMap {
@@ -84,5 +97,30 @@ impl<'b, C> Decode<'b, C> for VolumeMap {
         let entries =
             from.map_iter_with(context)?.map(|entry| entry.map(|(id, it)| (id, Arc::new(it))));
         entries.collect::<Result<_, _>>().map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use torus_blockstore::BlockSpec;
+
+    use super::*;
+    use crate::model::{Parent, SnapshotId};
+
+    #[test]
+    fn a_family_has_ancestors_and_descendants_but_no_siblings() {
+        let id = |id| VolumeId::new(id).unwrap();
+        let mut map = VolumeMap::default();
+        for (own, parent) in (1..).zip([0, 1, 1, 0, 2, 5, 3]) {
+            let parent = VolumeId::new(parent).map(|volume| Parent {
+                volume,
+                snapshot: SnapshotId(1),
+                needed_by_head: true,
+            });
+            let new = Volume::new(id(own), String::new(), 1, BlockSpec::default());
+            map.insert(id(own), Volume { parent, ..new });
+        }
+        let family = |of| Vec::from_iter(map.family(id(of)).keys().map(|it| it.get()));
+        assert_eq!([2, 4, 9].map(family), [vec![1, 2, 5, 6], vec![4], vec![]]);
     }
 }

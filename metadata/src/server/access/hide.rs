@@ -27,6 +27,7 @@ pub(super) fn hide(caller: &Caller, answer: &mut Answer) {
         | Answer::Ring { .. }
         | Answer::Peers { .. }
         | Answer::Group { .. }
+        | Answer::Deleted { .. }
         // A client cannot ask for these.
         | Answer::Tokens { .. }
         | Answer::Credentials { .. }

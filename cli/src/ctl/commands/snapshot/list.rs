@@ -8,7 +8,7 @@ use torus_client::name::Source;
 use torus_client::records::volumes::{ListedSnapshot, VolumeResult};
 use torus_client::size::Bytes;
 use torus_client::volumes::lineage::clones_of;
-use torus_client::volumes::selection::{is_pattern, matches, means};
+use torus_client::volumes::selection::{candidates, is_pattern, matches, means};
 use torus_client::volumes::snapshots::snapshot_space;
 use torus_client::{Failure, records};
 use torus_host::output;
@@ -34,7 +34,7 @@ pub(super) async fn run(
     for volume in patterns.iter().map(Source::volume).filter(|name| !is_pattern(name)) {
         cluster.volume(volume).await?;
     }
-    let volumes = cluster.volumes().await?;
+    let volumes = candidates(cluster, patterns.iter().map(Source::volume)).await?;
     let is_meant = |volume: &Volume, snapshot: &Snapshot| {
         let is_named = |pattern: &Source| match pattern {
             Source::Volume(name) => means(name, volume),

@@ -57,7 +57,8 @@ pub(super) async fn clone(cluster: &Cluster, arguments: &CloneVolume) -> Result<
          that the {what} can be deleted.\n",
         Bytes(value.volume.size),
     );
-    let report = Report::new(text, records::volume(&value.volume, &cluster.volumes().await?));
+    let report =
+        Report::new(text, records::volume(&value.volume, &cluster.family(&value.volume).await?));
     Ok(report.with_changed(true).with_warnings(warnings))
 }
 
@@ -134,6 +135,6 @@ async fn existing(cluster: &Cluster, found: &Created) -> Result<Report, Failure>
     let Created { volume, has_changed, .. } = found;
     let effect = if *has_changed { "and now has its schedules" } else { "so nothing was changed" };
     let text = format!("Volume {} exists already, {effect}.\n", volume.name);
-    Ok(Report::new(text, records::volume(volume, &cluster.volumes().await?))
+    Ok(Report::new(text, records::volume(volume, &cluster.family(volume).await?))
         .with_changed(*has_changed))
 }

@@ -16,7 +16,7 @@ use torus_client::status::volumes::VolumeHealth;
 use torus_client::text::{count, may_fail, some_names};
 use torus_client::volumes::history::{covered_text, replay_text};
 use torus_client::volumes::lineage::{clones, is_leftover, parent};
-use torus_client::volumes::selection::means;
+use torus_client::volumes::selection::{candidates, means};
 use torus_client::volumes::{deletion, losses, rules, settings};
 use torus_client::{Failure, records};
 use torus_metadata::{Snapshot, Volume};
@@ -26,7 +26,11 @@ use crate::ctl::tables;
 use crate::report::{Report, cell, table};
 
 pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Report, Failure> {
-    let metadata = Metadata::read(cluster).await?;
+    let names = filter.patterns.iter().filter(|_| !filter.deleted).map(String::as_str);
+    cluster.reach().await?;
+    let (metadata, live) =
+        tokio::try_join!(Metadata::without_volumes(cluster), candidates(cluster, names))?;
+    let metadata = metadata.with(cluster, live).await?;
     let mut volumes =
         if filter.deleted { deletion::deleted(cluster).await? } else { metadata.volumes.clone() };
     if !filter.patterns.is_empty() {
@@ -72,7 +76,8 @@ fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
 }
 
 pub(super) async fn info(cluster: &Cluster, name: &str) -> Result<Report, Failure> {
-    let (volume, metadata) = (cluster.volume(name).await?, Metadata::read(cluster).await?);
+    let volume = cluster.volume(name).await?;
+    let metadata = Metadata::around(cluster, &volume).await?;
     let space = Space::read(cluster, &volume).await;
     let mut text = info_text(&volume, &metadata, &space);
     let loss = losses::describe(cluster, &volume, &metadata).await?;

@@ -232,6 +232,7 @@ fn listed(answer: Answer) -> Vec<Event> {
         | Answer::VolumePage { .. }
         | Answer::Credentials { .. }
         | Answer::Ledger { .. }
+        | Answer::Deleted { .. }
         | Answer::Audit { .. }
         | Answer::Incidents { .. }
         | Answer::Record { .. }

@@ -150,7 +150,8 @@ sub list_images($class, $storage, $config, $vmid = undef, $wanted = undef, @) {
 }
 
 sub volume_size_info($class, $config, $storage, $name, $seconds = undef, @) {
-    my $info = torusctl_within($seconds || 10, qw(volume info), volume($storage, $name));
+    my $volume = volume($storage, $name);
+    my $info = listed(torusctl_within($seconds || 10, qw(volume list), $volume), volumes => $volume);
     return wantarray ? ($info->{size}, 'raw', $info->{used} // 0, template_of($storage, $info)) : $info->{size};
 }
 
