@@ -5,11 +5,13 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use nix::unistd::Uid;
-use torus_blockstore::OsDisk;
+use torus_blockstore::{DirLock, OsDisk, VolumeId};
 use torus_client::Failure;
-use torus_volume::JournalDirectory;
+use torus_metadata::{MetadataService, Queries};
+use torus_volume::{JournalDirectory, Options, Services};
 use uuid::Uuid;
 
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +26,36 @@ pub(crate) fn directory(chosen: Option<&Path>, cluster: Uuid) -> Result<JournalD
     private(&all, user).map_err(|error| Unusable(all.clone(), error))?;
     let path = all.join(cluster.to_string());
     Ok(JournalDirectory { disk: Arc::new(OsDisk), path, reserved: 0, protect })
+}
+
+/// Removes the journals of volumes that were deleted for good, in the background: now, and after each `interval`.
+pub(crate) fn remove_deleted(services: &Services, options: &Options, interval: Option<Duration>) {
+    let (Some(directory), meta) = (options.journal.clone(), Arc::clone(&services.meta)) else {
+        return;
+    };
+    tokio::spawn(async move {
+        loop {
+            if let Err(error) = remove_once(&directory, &*meta).await {
+                tracing::debug!(%error, "cannot remove the journals of deleted volumes");
+            }
+            let Some(interval) = interval else { return };
+            tokio::time::sleep(interval).await;
+        }
+    });
+}
+
+async fn remove_once(directory: &JournalDirectory, meta: &dyn MetadataService) -> io::Result<()> {
+    let id = |entry: fs::DirEntry| VolumeId::new(entry.file_name().to_str()?.parse().ok()?);
+    let volumes: Vec<_> = fs::read_dir(&directory.path)?.flatten().filter_map(id).collect();
+    for volume in meta.deleted(volumes).await.map_err(io::Error::other)? {
+        let path = directory.path.join(volume.to_string());
+        // Another process may have removed it, or may still have the volume open.
+        if let Ok(DirLock::Held(_lock)) = directory.disk.lock_dir(&path) {
+            directory.disk.remove(&path)?;
+        }
+        tokio::task::yield_now().await;
+    }
+    Ok(())
 }
 
 /// Somebody may have deleted the directory for all clusters since.

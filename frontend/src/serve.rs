@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::{LocalBoxFuture, OptionFuture};
+use futures::future::{LocalBoxFuture, OptionFuture, join_all};
 use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -22,14 +22,17 @@ use torus_volume::{Error, OpenError};
 use crate::exports::VolumeExports;
 use crate::freeze::Freezer;
 use crate::idle::IdleClients;
+use crate::journal;
 use crate::losses::Losses;
 use crate::memory::{self, Memory};
 use crate::parking::Parking;
 pub use crate::sockets::Sockets;
 use crate::threads;
 
-/// How many volumes are opened at the same time. Each waits for several commits of the metadata.
-const OPENING: usize = 32;
+/// How many volumes are closed at the same time. Each waits for several commits of the metadata.
+const CLOSING: usize = 32;
+/// How often the journals of deleted volumes are removed.
+const JOURNALS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a server does for virtual machines.
 #[derive(Clone, Debug, Args)]
@@ -130,6 +133,7 @@ async fn serve(
     let listeners = sockets.listen().await?;
     let connection = Connection::open(addresses).await?;
     let mut options = memory.options(connection.global.cluster)?;
+    journal::remove_deleted(&connection.services, &options, Some(JOURNALS_INTERVAL));
     let view = connection.services.view.clone();
     options.snapshot_hook =
         Some(Arc::new(Freezer::new(guests.freeze_hook.clone(), guests.freeze_timeout, view)));
@@ -167,8 +171,7 @@ async fn serve(
 /// session expires, so two processes that are started again and again could block each other for
 /// ever.
 async fn open_all(exports: &VolumeExports, volumes: &[String]) -> Result<Vec<Device>, OpenError> {
-    let opening = stream::iter(volumes).map(|name| exports.device(name));
-    let opened: Vec<_> = opening.buffer_unordered(OPENING).collect().await;
+    let opened = join_all(volumes.iter().map(|name| exports.device(name))).await;
     let (mut held, mut failed) = (Vec::new(), None);
     for result in opened {
         match result {
@@ -188,7 +191,7 @@ async fn open_all(exports: &VolumeExports, volumes: &[String]) -> Result<Vec<Dev
 
 async fn close_all(held: &[Device]) -> Result<(), Error> {
     let closing = stream::iter(held).map(Device::release);
-    closing.buffer_unordered(OPENING).collect::<Vec<_>>().await.into_iter().collect()
+    closing.buffer_unordered(CLOSING).collect::<Vec<_>>().await.into_iter().collect()
 }
 
 /// How long closing may take when the process is stopped.

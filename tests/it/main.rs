@@ -69,6 +69,7 @@ mod retired;
 mod returning;
 mod ring_change;
 mod rolling;
+mod scale;
 mod scripts;
 mod secrets;
 mod snapshots;

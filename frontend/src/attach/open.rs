@@ -188,6 +188,7 @@ async fn try_open(
         (volume_options.holder, volume_options.must_continue) = (attachment.claim.holder(), true);
     }
     volume_options.snapshot_hook = Some(Freezer::without_program(&connection.services.view));
+    crate::journal::remove_deleted(&connection.services, &volume_options, None);
     let holder = volume_options.holder;
     let devices = Devices::new(connection.services.clone(), volume_options);
     let volume = devices.open(&source.to_string()).await?;
