@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use torus_blockstore::{
     BlockRef, BlockState, BlockStore, ErasureCode, Layout, PeerId, Seal, VolumeId,
 };
-use torus_distributor::{Part, Parts, Placer};
+use torus_distributor::{Part, Parts, Placer, Request, Response};
 use torus_simulation::Chance;
 use torus_volume::Volume;
 
@@ -186,12 +186,32 @@ pub(crate) async fn wait_for_copies(cluster: &Arc<Cluster>) -> Result<(), String
     Ok(())
 }
 
-/// Whether every sealed block is on all peers that the ring wants. Others may have it too.
-pub(crate) async fn are_copies_complete(cluster: &Cluster) -> bool {
-    let Some(places) = Places::read(cluster).await else { return false };
-    copies(cluster)
-        .into_iter()
-        .all(|(block, copies)| places.of(&block, &copies).0.is_subset(&holders(&copies)))
+/// A sealed block that is not on all peers that the ring wants. Others may have it too. So may a peer that has
+/// missed the deletion of a block, until it next counts all its copies.
+pub(crate) async fn lacking_copies(cluster: &Cluster) -> Option<String> {
+    let Some(places) = Places::read(cluster).await else { return Some("no ring".to_owned()) };
+    copies(cluster).into_iter().find_map(|(block, copies)| {
+        let (wanted, holders) = (places.of(&block, &copies).0, holders(&copies));
+        let mut lacking = wanted.difference(&holders);
+        let is_lacking = lacking.any(|(_, peer)| !has_deleted(cluster, *peer, block));
+        is_lacking.then(|| whereabouts(cluster, block, &holders, &wanted))
+    })
+}
+
+fn has_deleted(cluster: &Cluster, peer: PeerId, block: BlockRef) -> bool {
+    let Some(incarnation) = cluster.nodes[node_of(peer)].incarnation() else { return false };
+    let answer = incarnation.service().execute(Request::Parts(vec![block]));
+    matches!(answer, Ok((Response::Parts(parts), _)) if parts.contains(&(block, None)))
+}
+
+fn whereabouts(cluster: &Cluster, block: BlockRef, holders: &Holders, places: &Holders) -> String {
+    let name = |parts: &Holders| -> Vec<_> {
+        parts.iter().map(|(name, peer)| (peer.0.as_u128(), name.piece())).collect()
+    };
+    let running = cluster.nodes.iter().filter_map(|node| Some((node, node.incarnation()?)));
+    let states: Vec<_> =
+        running.map(|(node, it)| (node.peer().0.as_u128(), it.store().state(block))).collect();
+    format!("{block} is on peers {:?} and belongs on {:?}: {states:?}", name(holders), name(places))
 }
 
 /// Where the metadata wants blocks.
@@ -262,21 +282,7 @@ fn misplaced(cluster: &Cluster, places: &Places) -> Option<String> {
         }
         let ((places, allowed), holders) = (places.of(&block, &copies), holders(&copies));
         if !places.is_subset(&holders) || !holders.is_subset(&allowed) {
-            let name = |parts: &Holders| -> Vec<_> {
-                parts.iter().map(|(name, peer)| (peer.0.as_u128(), name.piece())).collect()
-            };
-            let generations =
-                cluster.nodes.iter().filter_map(|node| Some((node, node.incarnation()?)));
-            let states: Vec<_> = generations
-                .map(|(node, incarnation)| {
-                    (node.peer().0.as_u128(), incarnation.store().state(block))
-                })
-                .collect();
-            return Some(format!(
-                "{block} is on peers {:?} and belongs on {:?}: {states:?}",
-                name(&holders),
-                name(&places)
-            ));
+            return Some(whereabouts(cluster, block, &holders, &places));
         }
     }
     None

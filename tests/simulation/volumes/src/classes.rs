@@ -10,7 +10,7 @@ use torus_distributor::{Request, StateQuery};
 use torus_metadata::{Command, RingVersion, Site, Volume, VolumeSetting};
 use torus_simulation::{Chance, Trace};
 
-use super::check::are_copies_complete;
+use super::check::lacking_copies;
 use super::cluster::Cluster;
 use super::node::lock;
 
@@ -83,7 +83,7 @@ pub(crate) async fn settle(cluster: &Cluster) -> Result<(), String> {
                 .await
                 .is_ok();
         }
-        if is_reset && are_copies_complete(cluster).await {
+        if is_reset && lacking_copies(cluster).await.is_none() {
             return Ok(());
         }
         if started.elapsed() > COPIES_LIMIT {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use torus_metadata::{
-    Command, Error, Past, Provision, Shortening, Snapshot as Point, SnapshotId, SpanLog, Task,
-    Volume, VolumeSetting,
+    Command, Error, Outcome, Past, Provision, Shortening, Snapshot as Point, SnapshotId, SpanLog,
+    Task, Volume, VolumeSetting,
 };
 use torus_simulation::Chance;
 use torus_volume::{OpenError, open_second, replay, rewind};
@@ -65,17 +65,42 @@ async fn operate(cluster: &Cluster, histories: Histories) {
         let volume = chance.pick(&volumes);
         let points = Vec::from_iter(volume.points().map(|it| it.id).chain([SnapshotId(0)]));
         let point = *chance.pick(&points);
-        let command = match chance.within(0..8) {
+        let command = match chance.within(0..10) {
             0 => set_history(volume, 0),
             1 => Command::ShortenHistory(volume.id, Shortening::WholeLog),
             2 => Command::ShortenHistory(volume.id, Shortening::PointsFrom(point)),
             3 | 4 => Command::ShortenHistory(volume.id, Shortening::LogBefore(point)),
+            5 | 6 => {
+                let min = VolumeSetting::HistoryMinMs(histories.period_ms.min(60_000) / 2);
+                Command::ChangeVolume { volume: volume.id, settings: vec![min] }
+            }
             _ => set_history(volume, histories.period_ms),
         };
+        let is_shortening = matches!(command, Command::ShortenHistory(..));
         // It may be gone, or being rewound.
-        if cluster.execute(command).await.is_ok() {
-            trace.sometimes("a history was changed or shortened");
+        let Ok(outcome) = cluster.execute(command).await else { continue };
+        trace.sometimes("a history was changed or shortened");
+        if let Outcome::Volume(after) = outcome
+            && is_shortening
+            && histories.clock_error_ms == 0
+        {
+            check_minimum(cluster, volume, &after);
         }
+    }
+}
+
+/// A shortening takes none of the seconds that are younger than the minimum, by the true time.
+fn check_minimum(cluster: &Cluster, before: &Volume, after: &Volume) {
+    let Some(min_ms) = before.history.as_ref().and_then(|it| it.min_ms) else { return };
+    let (now, trace) = (wall::last_past_second(false), &cluster.context.trace);
+    let covers =
+        |volume: &Volume, second| volume.covered(now).iter().any(|it| it.contains(&second));
+    let mut seconds = now + 1 - min_ms / 1000..=now;
+    match seconds.find(|it| covers(before, *it) && !covers(after, *it)) {
+        Some(lost) => {
+            trace.violation(format!("{}: second {lost} is within the minimum", after.name))
+        }
+        None => trace.sometimes("a minimum held in a shortening"),
     }
 }
 

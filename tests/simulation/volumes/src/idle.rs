@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use torus_blockstore::PeerId;
 use torus_simulation::Chance;
 
-use super::check::{are_copies_complete, open_at_last, read_at_last, write_and_flush};
+use super::check::{lacking_copies, open_at_last, read_at_last, write_and_flush};
 use super::cluster::{Cluster, Tracked};
 use super::hosts::node_of;
 use super::node::End;
@@ -68,9 +68,9 @@ pub(crate) async fn check_returns(cluster: &Arc<Cluster>, volume: &Tracked) -> R
 /// Peers may have further copies, as long as a volume has an open log.
 pub(crate) async fn wait_for_all_copies(cluster: &Cluster) -> Result<(), String> {
     let returned = Instant::now();
-    while !are_copies_complete(cluster).await {
+    while let Some(lacking) = lacking_copies(cluster).await {
         if returned.elapsed() > COPIES_LIMIT {
-            return Err("not all copies are made after nodes have returned".to_owned());
+            return Err(format!("not all copies are made after nodes have returned: {lacking}"));
         }
         sleep(Duration::from_secs(1)).await;
     }
