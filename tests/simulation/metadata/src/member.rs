@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -151,6 +152,7 @@ async fn follow(world: Arc<World>, number: usize, service: Arc<dyn MetadataServi
             match item {
                 Ok(WatchItem::Events { revision, events }) => {
                     world.record_events(&who, revision, format!("{events:?}"));
+                    world.applied[number].store(revision.0, Ordering::Relaxed);
                     from = revision;
                 }
                 Ok(WatchItem::Progress(_) | WatchItem::Listed(_)) => {}

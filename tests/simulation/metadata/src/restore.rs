@@ -7,6 +7,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use torus_simulation::Chance;
@@ -35,6 +36,8 @@ pub(crate) enum Task {
 pub(crate) struct Restorer {
     rng: Chance,
     step: Step,
+    /// When all members should have which revision.
+    goal: (Duration, u64),
 }
 
 enum Step {
@@ -63,7 +66,19 @@ impl Restorer {
             true => rng.millis(1000..8000),
             false => Duration::MAX,
         };
-        Self { rng, step: Step::Copy(first) }
+        Self { rng, step: Step::Copy(first), goal: Default::default() }
+    }
+
+    /// Whether a member lacks what another had a second ago. The simulated network sends nothing again, so a snapshot that
+    /// was begun during a cut holds its member up long after the repair.
+    fn has_straggler(&mut self, world: &World, now: Duration) -> bool {
+        if now < self.goal.0 {
+            return false;
+        }
+        let applied = || world.applied.iter().map(|it| it.load(Ordering::Relaxed));
+        let next = (now + Duration::from_secs(1), applied().max().unwrap_or(0));
+        let (_, goal) = std::mem::replace(&mut self.goal, next);
+        applied().any(|revision| revision < goal)
     }
 
     /// Takes the next step. `has_faults`: some are not repaired yet.
@@ -73,6 +88,7 @@ impl Restorer {
         now: Duration,
         has_faults: bool,
     ) -> io::Result<Task> {
+        let has_faults = self.has_straggler(world, now) || has_faults;
         let step = std::mem::replace(&mut self.step, Step::Copy(Duration::MAX));
         let (step, task) = match step {
             Step::Copy(at) if now >= at => {

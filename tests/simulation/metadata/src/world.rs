@@ -1,7 +1,7 @@
 //! State that all hosts of a run share, and checks across hosts.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ pub(crate) struct World {
     voted: Mutex<Vec<usize>>,
     /// The events of each revision, as first reported.
     revisions: Mutex<BTreeMap<Revision, String>>,
+    /// The newest revision that each member has applied.
+    pub(crate) applied: Vec<AtomicU64>,
     grants: Mutex<BTreeMap<(VolumeId, Epoch), String>>,
     /// The last proof that each session was open.
     contacts: Mutex<BTreeMap<SessionId, LastContact>>,
@@ -63,6 +65,7 @@ impl World {
             disks: (0..swarm.members)
                 .map(|member| Arc::new(Disk::new(world.clone(), seed, member)))
                 .collect(),
+            applied: (0..swarm.members).map(|_| AtomicU64::new(0)).collect(),
             upgrade: Upgrade::new(seed, &swarm),
             swarm,
             mutation,
