@@ -60,7 +60,7 @@ impl State {
         session: SessionId,
         epoch: Epoch,
     ) -> Result<Change, Refusal> {
-        let holder = self.session(session)?;
+        let (holder, level) = (self.session(session)?, self.level);
         let volume = self.volume_of_epoch(volume, epoch)?;
         match &volume.lock {
             Some(lock) if lock.session == session => Change::nothing(),
@@ -68,6 +68,10 @@ impl State {
             // The volume was never locked, so there is no lock to take again.
             None if epoch == Epoch(0) => Err(Refusal::NotLocked { epoch }),
             None => {
+                // A sweep that began without the lock must not call the volume clean after this writer has gone on.
+                if level >= FeatureLevel::HOLDS && volume.head.is_some() && volume.feed.is_none() {
+                    volume.inode_index.0 += 1;
+                }
                 give_lock(volume, &holder);
                 Change::done(vec![Event::VolumeChanged(volume.clone())])
             }

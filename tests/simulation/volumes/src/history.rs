@@ -209,6 +209,11 @@ async fn check_clone(cluster: &Cluster, tracked: &Tracked, chance: &Chance) -> R
         }
         client.open(&name).await
     };
+    let is_covered = |now: &Volume| now.span_at(second).is_some();
+    if past.is_err() && cluster.present(tracked).await.is_some_and(|it| !is_covered(&it)) {
+        // The second has expired before it was held.
+        return Ok(());
+    }
     let past = past.map_err(|it| chain(&it))?;
     // Its log must stay, although it may expire or give way meanwhile.
     if chance.percent(30) {

@@ -101,3 +101,20 @@ fn a_forwarding_stays_until_every_map_that_needs_it_has_adopted_it_or_is_gone() 
     });
     assert_eq!(left, [1, 0]);
 }
+
+#[test]
+fn a_sweep_is_outdated_once_the_writer_has_taken_its_lock_again() {
+    let mut state = prepared(&format!("{WRITTEN} expire 3"));
+    state.level = FeatureLevel::HOLDS;
+    let version = state.volumes[&id(1)].content_version();
+    let Ok(Outcome::Session(session)) =
+        state.apply(parse("open alice 1000")).0.map(|it| it.outcome)
+    else {
+        panic!("no session")
+    };
+    for line in [&format!("relock 1 {} 1", session.0), "unlock 1 1"] {
+        state.apply(parse(line)).0.unwrap();
+    }
+    state.apply(Command::MarkSwept { volume: id(1), version }).0.unwrap();
+    assert!(!state.volumes[&id(1)].is_clean);
+}
