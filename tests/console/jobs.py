@@ -141,7 +141,7 @@ def find_a_second_and_go_back_to_it(it: Console, lab: Lab) -> None:
     it.shows("As it was on")
     it.go(f"volume/ledger?at={second}")
     it.do("Clone ledger from its history", "volume clone ledger --as-of 20", name="ledger-before")
-    assert info(lab, "ledger-before")["used"] == 1 << 20
+    assert info(lab, "ledger-before")["space"]["mapped"] == 1 << 20
     lab.stop("nbd10830")
     it.do("Rewind ledger", "volume rewind ledger --to 20")
     assert info(lab, "ledger")["used"] == 1 << 20
@@ -345,8 +345,8 @@ def work_with_a_host_down(it: Console, lab: Lab) -> None:
     it.look(PHONE, "light")
     expect(card).to_be_in_viewport(ratio=1)
     it.look(DESKTOP, "light")
-    card.get_by_role("button", name="Copy").first.click()
-    assert it.page.evaluate("navigator.clipboard.readText()").startswith("torusctl peer remove node-3:all")
+    # The host may only be rebooting.
+    expect(card).not_to_contain_text("peer remove")
     card.get_by_role("link", name="volumes").click()
     it.shows("Affected by: Host node-3")
     scene.tour(it, "host-down", PICTURES)
@@ -373,7 +373,9 @@ def replace_a_failed_disk(it: Console, lab: Lab) -> None:
     it.view.get_by_role("link", name="Show node-2").click()
     it.view.get_by_role("link", name=f"Replace peer {old}").click()
     it.step("Install the new disk")
-    it.shows("sudo torusctl disk replace node-2:40001 DEVICE --force")
+    command = "sudo torusctl disk replace node-2:40001 DEVICE --force"
+    it.view.get_by_role("button", name=f"Copy {command}").click()
+    assert it.page.evaluate("navigator.clipboard.readText()") == command
     # That command needs systemd. A daemon that is started by hand is replaced with a button.
     lab.join(2, 2, "", *scene.DAEMON)
     it.step("Let it take the place")
