@@ -93,6 +93,8 @@ fn a_resize_waits_until_the_content_of_a_group_snapshot_is_fixed() {
         other.write(0, pattern(1, SECTORS), false).await.unwrap();
         other.close().await.unwrap();
         let (one, other) = (open_named(&services, "v").await, open_named(&services, "w").await);
+        // The view begins to watch volumes a moment after they were opened.
+        tokio::time::sleep(Duration::from_millis(100)).await;
         // The second volume cannot fix its content until it has read a part of its map.
         (1..=3).for_each(|number| world.pool.set_down(number, true));
         other.write(0, pattern(2, 8), false).await.unwrap();
