@@ -56,6 +56,11 @@ impl PendingAlerts {
         for (key, entry) in all {
             let mut first_ms = now_ms;
             if let Some(known) = self.seen.get_mut(&key) {
+                // Each reboot in a series brings the same brief warnings, which must not add up to a lasting one.
+                let is_back = !known.is_due && known.gone_ms < Some(now_ms);
+                if is_back && !self.silenced.is_empty() && entry.severity() < Severity::Critical {
+                    known.first_ms = now_ms;
+                }
                 first_ms = known.first_ms;
                 let has_changed = known.entry.impact() != entry.impact();
                 if has_changed && !has_lasted(*known.changed_ms.get_or_insert(now_ms)) {

@@ -80,6 +80,13 @@ fn a_problem_is_told_once_and_so_is_its_end() {
 }
 
 #[test]
+fn brief_warnings_do_not_add_up_during_maintenance() {
+    check("2m m 2m m 2m m m m", expect![""]);
+    check("2m m 2m 2m 2m", expect!["40s +2"]);
+    check("Vm m Vm", expect!["20s +V0"]);
+}
+
+#[test]
 fn a_new_leader_repeats_nothing() {
     check("1 1 1 ! 1 1 1 ! . .", expect!["20s +1, 90s -1"]);
     check("O . . ! . . .", expect!["0s +O"]);

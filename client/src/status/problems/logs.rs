@@ -31,13 +31,24 @@ pub(super) fn of_logs<'a>(
     let exposed =
         tasks.into_iter().filter(|(volumes, _)| !volumes.is_empty()).map(|(volumes, task)| {
             let names: Vec<_> = volumes.iter().map(|volume| &*volume.name).collect();
-            ProblemCode::WritesExposed.problem(format!(
-            "the last writes to these volumes have fewer copies than the peers could store: {}: \
-             {task}",
-            names.join(", ")
-        ))
+            let problem = ProblemCode::WritesExposed.problem(format!(
+                "the last writes to these volumes have fewer copies than the peers could store: {}: \
+                 {task}",
+                names.join(", ")
+            ));
+            let hosts: Option<Vec<_>> = volumes.iter().map(|it| hosts_left_out(store, it)).collect();
+            problem.caused_by(hosts.into_iter().flatten().flatten())
         });
     peers.iter().filter_map(|peer| of_past(store, peer)).chain(Vec::from_iter(exposed))
+}
+
+/// The hosts that the writer of a volume has moved its log away from, if it will return to them by itself.
+fn hosts_left_out<'a>(store: &'a Store, volume: &Volume) -> Option<Vec<&'a str>> {
+    let last_move = volume.windows.iter().rposition(|window| window.after.is_some()).unwrap_or(0);
+    let is_left_out =
+        |peer: &&Peer| volume.windows[last_move..].iter().any(|it| it.excluded.contains(&peer.id));
+    let hosts = Vec::from_iter(store.metadata.peers.iter().filter(is_left_out).map(Peer::host));
+    (volume.lock.is_some() && !hosts.is_empty()).then_some(hosts)
 }
 
 /// A peer that has gone back in time, and has not caught up yet.
