@@ -193,10 +193,10 @@ impl Exports for VolumeExports {
         let found = self.devices.services().meta.volume_by_name(source.volume()).await;
         let found = found.map_err(|error| OpenError::Failed(Box::new(error)))?;
         let volume = found.ok_or(OpenError::Unknown)?;
-        if let (None, Source::Snapshot(name)) = (describe(&volume, &source), &source) {
+        let info = describe(&volume, &source);
+        if let (None, Source::Snapshot(name)) = (&info, &source) {
             return self.describe_second(&volume, name).await;
         }
-        let info = describe(&volume, &source);
         *memo = Some(Box::new(volume));
         info.ok_or(OpenError::Unknown)
     }

@@ -98,8 +98,8 @@ impl Worker for Purger {
         }
         let stored = stored_volumes(&**self.store_service.store());
         let has_logs =
-            !shortenings(&self.view.read(), store_service, &stored, Sacrifice::Log).is_empty();
-        if has_logs && Shortage::of(store_service.usage()) == Some(Shortage::Mild) {
+            || !shortenings(&self.view.read(), store_service, &stored, Sacrifice::Log).is_empty();
+        if Shortage::of(store_service.usage()) == Some(Shortage::Mild) && has_logs() {
             self.swept_at = Instant::now() + SWEEP_TIME;
             return Err(WorkerError::postponed("histories give up their logs first"));
         }

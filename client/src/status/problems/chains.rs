@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use torus_metadata::Volume;
 
 use super::classes::names;
+use super::history::of_volumes;
 use super::{Problem, ProblemCode};
 
 /// The most ancestors that a clone has without a notice.
@@ -27,5 +28,5 @@ pub(super) fn of_chains(volumes: &[Volume]) -> Option<Problem> {
         "the chain of clones that leads to {names} is longer than {DEPTH_MAX}, which slows down opening: \
          copy the shared data, as with 'torusctl volume flatten {name}'"
     ));
-    Some(problem.with_extent(deep.len() as u64).affecting(deep.iter().map(|it| &it.name)))
+    Some(of_volumes(problem, &deep))
 }

@@ -18,7 +18,7 @@ pub(super) fn of_histories(store: &Store) -> impl Iterator<Item = Problem> {
         .chain(wrong_clocks(store))
 }
 
-fn of_volumes(problem: Problem, volumes: &[&Volume]) -> Problem {
+pub(super) fn of_volumes(problem: Problem, volumes: &[&Volume]) -> Problem {
     problem.with_extent(volumes.len() as u64).affecting(volumes.iter().map(|it| &it.name))
 }
 
