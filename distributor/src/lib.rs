@@ -59,7 +59,9 @@ pub use paths::PathProber;
 pub use peers::{Health, HealthMap, OpenRequests, PeerFuture, Peers, Purpose, TcpPeers};
 pub use pool::Distributor;
 pub use protocol::hello::MAGIC;
-pub use protocol::{Redundancy, Request, Response, StateQuery, Status};
+pub use protocol::{
+    Digest, DigestQuery, NameRange, Redundancy, Request, Response, StateQuery, Status,
+};
 pub use rebalance::{REBALANCE_WORKER, Rebalancer, StoreWork};
 pub use ring::Placer;
 pub use ring::balance::Balancer;

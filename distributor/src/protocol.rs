@@ -5,6 +5,7 @@
 //! [`response`]. Requests are pipelined. Replies contain the ID of their request and may arrive in
 //! any order.
 
+mod digest;
 pub(crate) mod frame;
 pub(crate) mod hello;
 mod redundancy;
@@ -13,6 +14,7 @@ mod response;
 
 use torus_blockstore::ByteRange;
 
+pub use digest::{Digest, DigestQuery, NameRange};
 pub use redundancy::Redundancy;
 pub(crate) use request::{APPEND, DELETE};
 pub use request::{Request, StateQuery};

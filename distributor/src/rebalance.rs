@@ -1,11 +1,12 @@
 //! Moves blocks to the peers that the ring determines, and repairs missing and corrupt copies.
 //!
 //! Every daemon is responsible for the blocks in its own store. `driver` starts a pass when
-//! something has changed. `pass` asks the other peers for the states of their copies. `plan`
-//! decides what to do with each block. `coding` does both for blocks in pieces. `tally` counts
-//! what they find. `deletions` frees the space of deleted volumes.
+//! something has changed. `pass` asks the other peers for the states of their copies, where
+//! `comparison` finds that they differ. `plan` decides what to do with each block. `coding` does both
+//! for blocks in pieces. `tally` counts what they find. `deletions` frees the space of deleted volumes.
 
 mod coding;
+mod comparison;
 mod context;
 mod deletions;
 mod driver;

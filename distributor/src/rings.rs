@@ -24,6 +24,11 @@ impl Rings {
         self.view.read().healing.reserve_lent_until_ms.is_some()
     }
 
+    /// Whether the view has listed its volumes.
+    pub(crate) fn has_volumes(&self) -> bool {
+        self.view.read().revision().is_some()
+    }
+
     /// The ring of the view.
     pub(crate) fn current(&self) -> Option<Arc<Placer>> {
         let ring = self.view.read().ring.clone()?;

@@ -22,12 +22,14 @@ mod claims;
 mod content;
 mod damage;
 mod deleted;
+mod digests;
 mod disk_times;
 mod failure;
 mod growth;
 pub(crate) mod listing;
 mod pieces;
 mod prefetch;
+pub(crate) mod spans;
 pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
@@ -42,6 +44,7 @@ use checks::Timers;
 use claims::Claims;
 pub(crate) use damage::Damage;
 use deleted::Deleted;
+use digests::Digests;
 use failure::to_refusal;
 use growth::Growth;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -86,6 +89,7 @@ pub struct StoreService {
     /// The progress of rebalancing. Only those fields are used; `ring` is the version that the count is valid for.
     progress: Mutex<Status>,
     pub(crate) survey: Mutex<Survey>,
+    pub(crate) digests: Digests,
     growth: Mutex<Growth>,
     read_ends: Mutex<prefetch::ReadEnds>,
     verified: verification::Verified,
@@ -114,6 +118,7 @@ impl StoreService {
             suspected: Notify::new(),
             progress: Mutex::default(),
             survey: Mutex::default(),
+            digests: Digests::default(),
             growth: Mutex::default(),
             read_ends: Mutex::default(),
             verified: Default::default(),
@@ -214,6 +219,9 @@ impl StoreService {
             Request::Fence { volume, epoch } => now(Response::Newest(self.fence(volume, epoch)?)),
             Request::Put { block, epoch, data } => self.put(block, epoch, &data),
             Request::State(query) => now(Response::States(self.states(&query)?)),
+            Request::Digests(query) => {
+                now(Response::Digests(self.digests.answer(&*self.store, &query)?))
+            }
             Request::Delete { epoch, blocks } => self.delete(epoch, &blocks),
             Request::List { volume, after } => {
                 now(Response::Blocks(listing::list(&*self.store, volume, after)))
@@ -307,7 +315,7 @@ impl StoreService {
             .append_checked(block, offset, bytes, append.data.crc(), append.past_cache)
             .map_err(|error| self.refuse(error))?;
         if offset == 0 {
-            self.survey.lock().forget(block);
+            self.note_change(block);
         }
         Ok(())
     }
@@ -370,15 +378,21 @@ impl StoreService {
     fn count_complete(&self, block: BlockRef, epoch: Epoch) {
         let writer = (epoch != REPAIR_EPOCH).then_some(block.volume);
         self.growth.lock().count(writer, self.store.geometry().capacity_blocks);
-        self.survey.lock().forget(block);
+        self.note_change(block);
         self.completed.fetch_add(1, Ordering::Release);
+    }
+
+    /// Must be called after a copy or a piece was added, sealed, replaced or deleted.
+    fn note_change(&self, name: BlockRef) {
+        self.survey.lock().forget(name);
+        self.digests.forget(name);
     }
 
     /// Deletes a copy or a piece from the store. Returns whether it existed.
     fn remove(&self, name: BlockRef) -> Result<bool, Error> {
         let has_existed = self.store.delete(name)?;
         if has_existed {
-            self.survey.lock().forget(name);
+            self.note_change(name);
         }
         Ok(has_existed)
     }

@@ -24,6 +24,7 @@
 //! | 17 | damaged | 1: start after a name  | block or piece if flagged                                |
 //! | 18 | probe   | 1: sync the disk       | padding                                                  |
 //! | 19 | synced length |                  | block                                                    |
+//! | 20 | digests |                        | peer (16 bytes), `u64` ring version, then two blocks for each range |
 //!
 //! Requests with epoch 0 are repairs by other daemons. See [`StoreService`](crate::StoreService) for their
 //! rules.
@@ -33,6 +34,7 @@ use torus_blockstore::field::{Field, encode};
 use torus_blockstore::{Append, BlockRef, ByteRange, Epoch, Payload, Seal, VolumeId, joined_crc};
 use torus_metadata_core::RingVersion;
 
+use super::digest::DigestQuery;
 use super::frame::{Body, Frame};
 use super::{LIST_MAX, PADDING, PARTS_MAX, total_length};
 
@@ -114,6 +116,8 @@ pub enum Request {
     },
     /// Asks how much of an unsettled copy was synced. It needs feature level 11.
     SyncedLength(BlockRef),
+    /// Fails under another version of the ring. A daemon before version 0.4.0 answers [`Invalid`](crate::Refusal::Invalid).
+    Digests(DigestQuery),
 }
 
 pub(crate) const APPEND: u8 = 1;
@@ -135,6 +139,7 @@ const RELEASE: u8 = 16;
 pub(super) const DAMAGED: u8 = 17;
 pub(super) const PROBE: u8 = 18;
 pub(super) const SYNCED_LENGTH: u8 = 19;
+pub(super) const DIGESTS: u8 = 20;
 
 /// The first flag. Its meaning depends on the op.
 const FLAG: u8 = 1;
@@ -203,6 +208,7 @@ impl Request {
                 (PROBE, u8::from(sync), Vec::new())
             }
             Request::SyncedLength(block) => (SYNCED_LENGTH, 0, encode(&block)),
+            Request::Digests(query) => (DIGESTS, 0, encode(&query)),
             Request::Status => (STATUS, 0, Vec::new()),
             Request::FullStatus => (FULL_STATUS, 0, Vec::new()),
             Request::ReadMany(ranges) => (READ_MANY, 0, encode(&ranges)),
@@ -284,6 +290,7 @@ impl Request {
                 Request::Probe { sync: flag }
             }
             SYNCED_LENGTH => Request::SyncedLength(Field::take(fields)?),
+            DIGESTS => Request::Digests(Field::take(fields)?),
             STATUS => Request::Status,
             FULL_STATUS => Request::FullStatus,
             READ_MANY => Request::ReadMany(Field::take(fields)?),
@@ -313,6 +320,7 @@ impl Request {
             Request::State(StateQuery { blocks, .. })
             | Request::Delete { blocks, .. }
             | Request::Release { names: blocks, .. } => blocks.len() <= LIST_MAX,
+            Request::Digests(query) => query.ranges.len() <= LIST_MAX,
             Request::Parts(blocks) => blocks.len() <= PARTS_MAX,
             _ => true,
         }
@@ -321,9 +329,10 @@ impl Request {
 
 #[cfg(test)]
 mod tests {
-    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex};
+    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex, PeerId};
 
     use super::*;
+    use crate::NameRange;
     use crate::protocol::frame::Head;
 
     fn block() -> BlockRef {
@@ -408,6 +417,13 @@ mod tests {
             0,
             &[THREE, BLOCK],
         );
+    }
+
+    #[test]
+    fn golden_digest_query() {
+        let ranges = vec![NameRange { after: block(), last: block() }];
+        let query = DigestQuery { peer: PeerId::decode([6; 16]), ring: RingVersion(3), ranges };
+        check(Request::Digests(query), 20, 0, &[&[6; 16], THREE, BLOCK, BLOCK]);
     }
 
     proptest::proptest! {

@@ -14,6 +14,7 @@
 //! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0, from level 10 on `u64` 1 if unchecked and `u64` sustained times of a sync and of a read; more is ignored |
 //! | probe               | padding                                                              |
 //! | synced length       | `u32` length, or nothing if it is not known                          |
+//! | digests             | the [digest](super::digest) of each range, or of the first ones      |
 //! | all others          | nothing                                                              |
 //!
 //! | status | error             | body                  | | status | error         | body            |
@@ -35,10 +36,11 @@ use torus_blockstore::field::{Field, encode};
 use torus_blockstore::{BlockRef, BlockState, Epoch, Payload, VolumeId};
 use torus_metadata_core::{Revision, RingVersion};
 
+use super::digest::Digest;
 use super::frame::{Body, Frame};
 use super::request::{
-    DAMAGED, FENCE, FETCH, FULL_STATUS, LIST, PARTS, PROBE, READ, READ_MANY, STATE, STATUS,
-    SYNCED_LENGTH,
+    DAMAGED, DIGESTS, FENCE, FETCH, FULL_STATUS, LIST, PARTS, PROBE, READ, READ_MANY, STATE,
+    STATUS, SYNCED_LENGTH,
 };
 use crate::{FrameError, Redundancy, Refusal};
 
@@ -96,6 +98,7 @@ pub enum Response {
     /// The parts that the peer has. An entry without a state means that it remembers the block as deleted.
     Parts(Vec<(BlockRef, Option<BlockState>)>),
     SyncedLength(Option<u32>),
+    Digests(Vec<Digest>),
 }
 
 /// Encodes a reply as status and body.
@@ -140,6 +143,7 @@ impl Response {
             Response::Newest(epoch) => encode(&epoch),
             Response::States(states) => encode(&states),
             Response::Parts(parts) => encode(&parts),
+            Response::Digests(digests) => encode(&digests),
             Response::SyncedLength(length) => encode(&Vec::from_iter(length)),
             Response::Blocks(blocks) => {
                 let blocks = blocks.into_iter().map(|(block, state)| (block, Some(state)));
@@ -175,6 +179,7 @@ impl Response {
             FENCE => Response::Newest(Field::take(body)?),
             STATE => Response::States(Field::take(body)?),
             PARTS => Response::Parts(Field::take(body)?),
+            DIGESTS => Response::Digests(Field::take(body)?),
             SYNCED_LENGTH => Response::SyncedLength(Field::take(body)),
             LIST | DAMAGED => {
                 let blocks: Vec<(BlockRef, Option<BlockState>)> = Field::take(body)?;

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use torus_base::{Pacer, RateLimit};
-use torus_blockstore::{BlockRef, PeerId, Seal};
+use torus_blockstore::{BlockRef, PeerId, Seal, VolumeId};
 use torus_metadata_core::{MetadataService, Ring, View};
 
 use super::plan::RemoteCopy;
@@ -59,6 +59,11 @@ impl Context {
                 tokio::task::spawn_blocking(move || work(&service)).await.ok()
             }
         }
+    }
+
+    /// Whether the view shows that the volume was deleted for good.
+    pub(super) fn is_deleted(&self, volume: VolumeId) -> bool {
+        self.view.read().all.iter().any(|all| all.is_deleted(volume))
     }
 
     /// Durably drops blocks that were deleted, or whose volumes were.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use torus_base::{Run, Worker, WorkerError};
-use torus_blockstore::{BlockRef, VolumeId};
+use torus_blockstore::BlockRef;
 use torus_metadata_core::Known;
 
 use super::context::Context;
@@ -37,15 +37,11 @@ impl Deletions {
         Self { context, dropped, done: None }
     }
 
-    fn is_deleted(&self, volume: VolumeId) -> bool {
-        self.context.view.read().all.iter().any(|all| all.is_deleted(volume))
-    }
-
     /// The next blocks of deleted volumes. It looks at one block of each other volume.
     fn next_batch(&self, mut after: Option<BlockRef>) -> Vec<BlockRef> {
         let (store, mut batch) = (self.context.service.store(), Vec::new());
         while let Some((next, _)) = store.list(after, 1).pop().filter(|_| batch.len() < BATCH) {
-            if self.is_deleted(next.volume) {
+            if self.context.is_deleted(next.volume) {
                 let names = store.list(after, BATCH - batch.len()).into_iter().map(|it| it.0);
                 batch.extend(names.take_while(|name| name.volume == next.volume));
             }
@@ -84,7 +80,7 @@ impl Worker for Deletions {
             batch = self.next_batch(Some(last));
         }
         let mut fenced = context.service.fences.volumes();
-        fenced.retain(|volume| self.is_deleted(*volume));
+        fenced.retain(|volume| context.is_deleted(*volume));
         if fenced.len() >= FENCES_MAX {
             context
                 .run_blocking(move |service| service.fences.forget(&fenced))

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_base::{Backoff, Pace, Pacer, Run, Worker, WorkerError, Workers};
 use torus_blockstore::{BlockRef, PeerId, VolumeId};
 use torus_metadata_core::{
-    Known, Mark, MetadataService, Presence, Revision, RingVersion, View, Volume,
+    Known, Mark, MetadataService, Presence, Revision, RingVersion, SessionId, View, Volume,
 };
 
 use super::context::{Context, StoreWork};
@@ -135,6 +135,7 @@ fn context(
     work: StoreWork,
 ) -> Context {
     let rings = Arc::new(Rings::new(view.clone()));
+    service.digests.follow(&rings);
     let [pacer, cooling_pacer] = [PACE, COOLING_PACE].map(|pace| Arc::new(Pacer::new(pace)));
     Context {
         this_peer,
@@ -287,21 +288,24 @@ impl Worker for Passes {
             self.hold();
             self.context.view.catch_up().await?;
         }
-        let moved = self.changes.record();
+        let (moved, has_same_peers) = self.changes.record();
         let service = &self.context.service;
         service.retry_repairs();
         service.record_usage();
         let began = Instant::now();
         self.blocks = service.inventory();
         let has_same_room = std::mem::replace(&mut self.tight, tight(&self.context)) == self.tight;
-        let moved =
-            moved.filter(|_| has_same_room && began < self.survey_ends && !run.is_requested());
-        match &moved {
-            Some(volumes) => service.survey.lock().forget_volumes(volumes),
-            None => *service.survey.lock() = Survey::default(),
+        let is_due = self.survey_ends <= began || run.is_requested();
+        let is_whole = is_due || !has_same_peers || !has_same_room;
+        match is_whole {
+            true => *service.survey.lock() = Survey::default(),
+            false => service.survey.lock().forget_volumes(&moved),
+        }
+        match is_due {
+            true => service.digests.clear(),
+            false => service.digests.forget_volumes(&moved),
         }
         let outcome = Pass::run(&self.context, run).await;
-        let is_whole = moved.is_none();
         tracing::debug!(?outcome, is_whole, elapsed = ?began.elapsed(), "finished a pass");
         if is_whole {
             let pause = work(&outcome, self.blocks.0) * ROUTINE_SHARE;
@@ -395,8 +399,8 @@ impl Settings {
 #[derive(Default, PartialEq)]
 struct Places {
     ring: Option<RingVersion>,
-    /// The peers without a session. Their blocks have fewer copies now.
-    absent: BTreeSet<PeerId>,
+    /// The session of each peer that has had one. A peer that has lost it has no copies now, and one with a new session may have lost some.
+    sessions: BTreeMap<PeerId, Option<SessionId>>,
     /// The logs that exclude a peer or use another ring. Nothing else shows their missing copies after they move on.
     logs: Vec<BlockRef>,
 }
@@ -404,11 +408,15 @@ struct Places {
 impl Places {
     fn of(known: &Known) -> Self {
         let peers = known.peers.iter().flat_map(|peers| peers.values());
-        let absent = peers.filter(|peer| matches!(peer.presence, Presence::Absent { .. }));
+        let sessions = peers.filter_map(|peer| match peer.presence {
+            Presence::Unknown => None,
+            Presence::Present(session) => Some((peer.id, Some(session))),
+            Presence::Absent { .. } => Some((peer.id, None)),
+        });
         let ring = known.ring.as_ref().map(|ring| ring.version);
         let logs =
             known.all.as_ref().zip(ring).map(|(all, ring)| other_placements(all, ring).collect());
-        Self { ring, absent: absent.map(|peer| peer.id).collect(), logs: logs.unwrap_or_default() }
+        Self { ring, sessions: sessions.collect(), logs: logs.unwrap_or_default() }
     }
 }
 
@@ -435,9 +443,9 @@ impl Changes {
         Self { view, health, last_inputs: Inputs::default(), last_health: HealthMap::default() }
     }
 
-    /// Records the inputs of the next count. Returns the volumes whose blocks may have other places or copies than in the
-    /// last one; `None` stands for all. A log that has moved matters only for new blocks.
-    fn record(&mut self) -> Option<BTreeSet<VolumeId>> {
+    /// Records the inputs of the next count. Returns the volumes whose settings give their blocks other places than in the
+    /// last one, and whether the ring and the peers are the same. A log that has moved matters only for new blocks.
+    fn record(&mut self) -> (BTreeSet<VolumeId>, bool) {
         let last = std::mem::replace(&mut self.last_inputs, Inputs::of(&self.view.read()));
         // A peer may have come and gone again, and answered in between.
         let has_same_health = {
@@ -446,10 +454,10 @@ impl Changes {
                 && !health.has_changed()
         };
         let Inputs { places, settings, .. } = &self.last_inputs;
-        let is_same = places.ring == last.places.ring && places.absent == last.places.absent;
+        let is_same = places.ring == last.places.ring && places.sessions == last.places.sessions;
         // The last pass may have met volumes that were created after it began.
         let changed = settings.iter().filter(|(id, new)| last.settings.get(id) != Some(new));
-        (is_same && has_same_health).then(|| changed.map(|(id, _)| *id).collect())
+        (changed.map(|(id, _)| *id).collect(), is_same && has_same_health)
     }
 
     /// Whether the last count holds for what is known now.
@@ -526,9 +534,9 @@ mod tests {
         changes.record();
         set(Health::Down);
         assert!(!is_valid(&changes));
-        assert_eq!([changes.record(), changes.record()], [None, Some(BTreeSet::new())]);
+        assert_eq!([changes.record().1, changes.record().1], [false, true]);
         set(Health::Up { since: Instant::now() });
         set(Health::Down);
-        assert_eq!(changes.record(), None, "the peer may have answered meanwhile");
+        assert!(!changes.record().1, "the peer may have answered meanwhile");
     }
 }

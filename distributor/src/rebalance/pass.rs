@@ -3,7 +3,8 @@
 //!
 //! The first round only counts the copies. If some must be made or dropped, more rounds follow: the
 //! blocks with the fewest copies come first, and drops last. Each round skips the blocks that the
-//! [survey](crate::service::survey) knows to be right.
+//! [survey](crate::service::survey) knows to be right. The first also [compares](super::comparison) digests before it asks
+//! about single blocks, unless an operator has requested the pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,10 +12,12 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use tokio::task::coop::consume_budget;
+use tokio::task::yield_now;
 use torus_base::Run;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
 use torus_metadata_core::FeatureLevel;
 
+use super::comparison::{Agreement, Comparison};
 use super::context::Context;
 use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
 use super::push::{Urgency, move_one};
@@ -25,12 +28,14 @@ use super::targets::{Finder, Local, Targets};
 use super::windows::other_placements;
 use crate::Placer;
 use crate::parts::Parts;
-use crate::service::survey::SPAN;
+use crate::service::spans::SPAN;
 
 /// The largest number of copies that are sent at the same time.
 pub(super) const MAX_PUSHES: usize = 4;
 /// The limit for copies of cold data. Those that arrive during a sync of a slow disk share the next sync.
 const MAX_COLD_PUSHES: usize = 16;
+/// The most blocks that are compared at once. Their targets take about 10 MB.
+const MAX_COMPARED: usize = 64 * SPAN;
 
 pub(super) struct Pass<'a> {
     pub(super) context: &'a Context,
@@ -42,6 +47,8 @@ pub(super) struct Pass<'a> {
     elsewhere: BTreeSet<PeerId>,
     /// The peers that were up when the count began.
     counted: Vec<PeerId>,
+    /// The peers that are asked for digests.
+    compared: BTreeSet<PeerId>,
 }
 
 /// A sealed local block, with what to do and the copies that exist.
@@ -77,6 +84,7 @@ impl<'a> Pass<'a> {
             finder: Finder::new(context.this_peer),
             tally: Tally::new(&context.service),
             counted: context.others().into_iter().filter(is_up).collect(),
+            compared: context.others().into_iter().filter(|_| !run.is_requested()).collect(),
         };
         pass.all_rounds().await;
         pass.tally.finish()
@@ -84,6 +92,7 @@ impl<'a> Pass<'a> {
 
     async fn all_rounds(&mut self) {
         self.check_blocks().await;
+        self.compared.clear();
         for round in self.tally.end_count(self.is_current()) {
             if !self.is_current() {
                 return self.tally.interrupt();
@@ -104,13 +113,20 @@ impl<'a> Pass<'a> {
         let mut next = service.survey.lock().next(store, None);
         while next.is_some() {
             let (mut spans, mut names, unchecked) = (Vec::new(), Vec::new(), left);
-            while let Some(span) =
-                next.take_if(|it| names.is_empty() || names.len() + it.doubtful.len() <= SPAN)
-            {
+            // A digest covers all blocks of a range, so no known ones may lie between the names.
+            let mut can_compare = false;
+            while let Some(span) = next.take_if(|it| {
+                let is_compared = can_compare && it.value.is_all_doubtful();
+                let limit = if is_compared { MAX_COMPARED } else { SPAN };
+                names.is_empty() || names.len() + it.value.doubtful.len() <= limit
+            }) {
                 consume_budget().await;
-                left = left.saturating_sub(span.blocks);
-                self.tally.add_known(&span.count);
-                names.extend(span.doubtful);
+                left = left.saturating_sub(span.value.blocks);
+                self.tally.add_known(&span.value.count);
+                can_compare = (can_compare || names.is_empty())
+                    && span.value.is_all_doubtful()
+                    && !self.compared.is_empty();
+                names.extend(span.value.doubtful);
                 spans.push(span.last);
                 next = service.survey.lock().next(store, Some(span.last));
             }
@@ -118,13 +134,34 @@ impl<'a> Pass<'a> {
                 return;
             }
             service.progress().unchecked_blocks = unchecked.max(names.len() as u64);
-            let with_state = |name| Some((name, store.state(name)?));
-            self.batch(names.into_iter().filter_map(with_state).collect()).await;
+            let checked = self.check_names(&names, can_compare).await;
             service.survey.lock().trim(&spans);
-            if !self.is_current() {
+            if checked.is_none() {
                 return self.tally.interrupt();
             }
         }
+    }
+
+    /// Checks some blocks, in batches between which the requests of clients get their turn. `None` if the pass must end.
+    async fn check_names(&mut self, names: &[BlockRef], can_compare: bool) -> Option<()> {
+        let (mut batches, mut comparison) = (Vec::new(), Comparison::default());
+        for names in names.chunks(SPAN) {
+            let batch = self.locate(names).await?;
+            if can_compare {
+                comparison.extend(&batch);
+                yield_now().await;
+            }
+            batches.push(batch);
+        }
+        let agreement = comparison.run(self.context, self.ring.version(), &mut self.compared).await;
+        for batch in batches {
+            self.batch(batch, &agreement).await;
+            if can_compare {
+                yield_now().await;
+            }
+            self.is_current().then_some(())?;
+        }
+        Some(())
     }
 
     /// Whether the ring has not changed since the start of the pass, and no operator has paused it. Moves also end when a peer
@@ -141,17 +178,19 @@ impl<'a> Pass<'a> {
         self.tally.round()
     }
 
-    async fn batch(&mut self, batch: Vec<(BlockRef, BlockState)>) {
-        let is_deleted = |id| self.context.view.read().all.iter().any(|all| all.is_deleted(id));
-        let (deleted, present): (Vec<_>, Vec<_>) =
-            batch.into_iter().partition(|(block, _)| is_deleted(block.volume));
-        self.drop_deleted(deleted.into_iter().map(|(block, _)| block).collect()).await;
+    /// Finds the states and [targets](Self::with_targets) of blocks, and drops those of deleted volumes.
+    async fn locate(&mut self, names: &[BlockRef]) -> Option<Vec<Local>> {
+        let context = self.context;
+        let (deleted, present): (_, Vec<_>) =
+            names.iter().partition(|name| context.is_deleted(name.volume));
+        self.drop_deleted(deleted).await;
+        let with_state = |name| Some((name, context.service.store().state(name)?));
+        self.with_targets(present.into_iter().filter_map(with_state).collect())
+    }
+
+    async fn batch(&mut self, present: Vec<Local>, agreement: &Agreement) {
         let mut sealed = Vec::new();
         let mut unsettled = Vec::new();
-        let Some(present) = self.with_targets(present) else {
-            self.tally.interrupt();
-            return;
-        };
         for Local { name: block, state, targets, .. } in self.handle_coded(present).await {
             match state {
                 BlockState::Sealed(seal) => sealed.push(SealedBlock { block, seal, targets }),
@@ -163,9 +202,9 @@ impl<'a> Pass<'a> {
             }
         }
         self.settle_local(unsettled).await;
-        let mut replies = self.ask_targets(&sealed).await;
+        let mut replies = self.ask_targets(&sealed, agreement).await;
         self.drop_deleted(self.missed_deletions(&replies).await).await;
-        self.ask_others(&sealed, &mut replies).await;
+        self.ask_others(&sealed, agreement, &mut replies).await;
         // A slow peer delays the replies. Blocks that a writer has deleted meanwhile must not count as lacking copies.
         sealed.retain(|it| self.context.service.store().state(it.block).is_some());
         let plan = |sealed: SealedBlock| {
@@ -321,16 +360,23 @@ impl<'a> Pass<'a> {
     async fn ask_targets(
         &mut self,
         sealed: &[SealedBlock],
+        agreement: &Agreement,
     ) -> BTreeMap<BlockRef, BTreeMap<PeerId, RemoteCopy>> {
         let mut questions: BTreeMap<PeerId, Vec<BlockRef>> = BTreeMap::new();
-        for sealed in sealed {
-            for peer in sealed.targets.peers.iter().filter(|&&peer| peer != self.context.this_peer)
-            {
-                questions.entry(*peer).or_default().push(sealed.block);
+        let mut known = Vec::new();
+        for SealedBlock { block, seal, targets } in sealed {
+            for &peer in targets.peers.iter().filter(|&&peer| peer != self.context.this_peer) {
+                match agreement.covers(peer, *block) {
+                    true => known.push((*block, peer, *seal)),
+                    false => questions.entry(peer).or_default().push(*block),
+                }
             }
         }
         let asked: Vec<PeerId> = questions.keys().copied().collect();
-        let copies = self.context.ask_states(questions).await;
+        let mut copies = self.context.ask_states(questions).await;
+        for (block, peer, seal) in known {
+            copies.entry(block).or_default().insert(peer, RemoteCopy::Sealed(seal));
+        }
         // The return of a peer that is down starts a new pass. One that is up but slow must be
         // asked again.
         let silent: BTreeSet<PeerId> = copies
@@ -348,6 +394,7 @@ impl<'a> Pass<'a> {
     async fn ask_others(
         &self,
         sealed: &[SealedBlock],
+        agreement: &Agreement,
         replies: &mut BTreeMap<BlockRef, BTreeMap<PeerId, RemoteCopy>>,
     ) {
         let this_peer = self.context.this_peer;
@@ -359,8 +406,16 @@ impl<'a> Pass<'a> {
             let nothing = BTreeMap::new();
             let known = replies.get(block).unwrap_or(&nothing);
             let copies = Copies::of(this_peer, *seal, targets, known, &self.elsewhere);
-            if copies.is_counted && (copies.missing > 0 || !targets.peers.contains(&this_peer)) {
-                for peer in others.iter().filter(|peer| !targets.peers.contains(peer)) {
+            let is_target = targets.peers.contains(&this_peer);
+            if copies.is_counted && (copies.missing > 0 || !is_target) {
+                // The order of moves depends on this count, so it must be exact if a target that answers lacks its copy.
+                let is_idle =
+                    |copy: &_| matches!(copy, RemoteCopy::Sealed(_) | RemoteCopy::Unknown);
+                let trusts_digests = is_target && known.values().all(is_idle);
+                let has_none = |peer| trusts_digests && agreement.covers(peer, *block);
+                for peer in
+                    others.iter().filter(|it| !targets.peers.contains(it) && !has_none(**it))
+                {
                     questions.entry(*peer).or_default().push(*block);
                 }
             }

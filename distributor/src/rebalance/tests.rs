@@ -5,6 +5,7 @@ mod away;
 mod codes;
 mod counts;
 mod deletions;
+mod digests;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};

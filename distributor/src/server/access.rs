@@ -38,7 +38,10 @@ pub(super) fn allows(user: &ConnectedUser, request: &Request) -> bool {
             blocks.iter().all(|block| may_see(block.volume))
         }
         Request::List { volume, .. } => volume.map_or(user.is_viewer(), may_see),
-        Request::PutPiece { .. } | Request::Release { .. } | Request::Damaged { .. } => false,
+        Request::PutPiece { .. }
+        | Request::Release { .. }
+        | Request::Damaged { .. }
+        | Request::Digests(_) => false,
         Request::Status | Request::FullStatus | Request::Probe { .. } => true,
     }
 }

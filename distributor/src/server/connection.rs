@@ -275,6 +275,7 @@ impl Session<'_> {
         match request {
             Request::Fetch { .. } => self.block_size.into(),
             Request::List { .. } | Request::Damaged { .. } => LIST_MAX as u64 * 36,
+            Request::Digests(query) => query.ranges.len() as u64 * 16,
             Request::Parts(_) | Request::Probe { .. } => BODY_EXTRA.into(),
             other => other.read_bytes().unwrap_or(0),
         }

@@ -48,7 +48,7 @@ impl StoreService {
         }
         self.store.put_piece(name, seal, data).map_err(|error| self.refuse(error))?;
         self.growth.lock().move_parts(name, before.is_none().into());
-        self.survey.lock().forget(name);
+        self.note_change(name);
         self.completed.fetch_add(1, Ordering::Release);
         Ok((Response::Done, Due::AfterSync))
     }

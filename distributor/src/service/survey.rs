@@ -1,29 +1,21 @@
 //! What the counts of copies have found, so that the next count need look only at what has changed.
 //!
-//! The local blocks are divided into *spans* of adjacent names. A span has the sum of its blocks for which nothing is to be
-//! done, and the names of the others. A change of any local block in it removes the span.
+//! Each [span](super::spans) has the sum of its blocks for which nothing is to be done, and the names of the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use torus_blockstore::{BlockRef, BlockStore, VolumeId};
+use torus_blockstore::{BlockRef, BlockStore};
 
+use super::spans::{SPAN, Span, Spans};
 use crate::Redundancy;
 
-/// The most blocks in a span.
-pub(crate) const SPAN: usize = 512;
 /// A span with more doubtful blocks is not kept. That limits the memory to a few bytes per block.
 const DOUBTFUL_MAX: usize = SPAN / 8;
 
-#[derive(Default)]
-pub(crate) struct Survey {
-    /// By their last names.
-    spans: BTreeMap<BlockRef, Span>,
-}
+pub(crate) type Survey = Spans<Counted>;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Span {
-    first: BlockRef,
-    pub(crate) last: BlockRef,
+pub(crate) struct Counted {
     pub(crate) blocks: u64,
     /// The blocks that a pass must look at.
     pub(crate) doubtful: BTreeSet<BlockRef>,
@@ -45,58 +37,42 @@ impl Count {
     }
 }
 
+impl Counted {
+    pub(crate) fn is_all_doubtful(&self) -> bool {
+        self.doubtful.len() as u64 == self.blocks
+    }
+}
+
 impl Survey {
     /// The span after the one that ends with `after`. If there is none, it makes one in which all blocks are doubtful.
-    ///
-    /// It lists the store itself: a change that the list misses is [reported](Self::forget) after the span exists.
-    pub(crate) fn next(&mut self, store: &dyn BlockStore, after: Option<BlockRef>) -> Option<Span> {
-        let (first, _) = store.list(after, 1).pop()?;
-        let end = match self.spans.range(first..).next() {
-            Some((_, span)) if span.first <= first => return Some(span.clone()),
-            later => later.map(|(_, span)| span.first),
-        };
-        let names = store.list(after, SPAN).into_iter().map(|(name, _)| name);
-        let mut doubtful: BTreeSet<_> =
-            names.take_while(|name| end.is_none_or(|end| *name < end)).collect();
-        // It may have been deleted since.
-        doubtful.insert(first);
-        let (first, last, blocks) = (*doubtful.first()?, *doubtful.last()?, doubtful.len() as u64);
-        let span = Span { first, last, blocks, doubtful, count: Count::default() };
-        self.spans.insert(last, span.clone());
-        Some(span)
+    pub(crate) fn next(
+        &mut self,
+        store: &dyn BlockStore,
+        after: Option<BlockRef>,
+    ) -> Option<Span<Counted>> {
+        self.next_or(store, after, |doubtful| Counted {
+            blocks: doubtful.len() as u64,
+            doubtful,
+            count: Count::default(),
+        })
     }
 
     /// Records that nothing is to be done for a doubtful block.
     pub(crate) fn confirm(&mut self, name: BlockRef, count: &Count) {
-        if let Some((_, span)) = self.spans.range_mut(name..).next()
-            && span.doubtful.remove(&name)
+        if let Some(span) = self.around(name)
+            && span.value.doubtful.remove(&name)
         {
-            span.count.add(count);
+            span.value.count.add(count);
         }
     }
 
     /// Removes the spans with these last names if too many of their blocks are still doubtful.
     pub(crate) fn trim(&mut self, spans: &[BlockRef]) {
-        for last in spans {
-            if self.spans.get(last).is_some_and(|span| span.doubtful.len() > DOUBTFUL_MAX) {
-                self.spans.remove(last);
+        for &last in spans {
+            if self.around(last).is_some_and(|span| span.value.doubtful.len() > DOUBTFUL_MAX) {
+                self.forget(last);
             }
         }
-    }
-
-    /// Must be called after a local block was added, sealed, replaced or deleted.
-    pub(crate) fn forget(&mut self, name: BlockRef) {
-        if let Some((&last, span)) = self.spans.range(name..).next()
-            && span.first <= name
-        {
-            self.spans.remove(&last);
-        }
-    }
-
-    /// Forgets the blocks of these volumes, which may have other places now.
-    pub(crate) fn forget_volumes(&mut self, volumes: &BTreeSet<VolumeId>) {
-        self.spans
-            .retain(|_, span| volumes.range(span.first.volume..=span.last.volume).next().is_none());
     }
 }
 
@@ -110,14 +86,14 @@ mod tests {
     /// Confirms all blocks but `wrong`. Returns how many were doubtful, and the sum of all.
     fn count(survey: &mut Survey, store: &Temp, wrong: impl Fn(u64) -> bool) -> (usize, u64) {
         let (mut after, mut looked_at, mut sum) = (None, 0, 0);
-        while let Some(span) = survey.next(store, after) {
-            after = Some(span.last);
+        while let Some(Span { last, value: span, .. }) = survey.next(store, after) {
+            after = Some(last);
             looked_at += span.doubtful.len();
             sum += span.count.on_one_host + span.doubtful.len() as u64;
             for name in span.doubtful.into_iter().filter(|it| !wrong(it.index.0)) {
                 survey.confirm(name, &Count { on_one_host: 1, ..Count::default() });
             }
-            survey.trim(&[span.last]);
+            survey.trim(&[last]);
         }
         (looked_at, sum)
     }

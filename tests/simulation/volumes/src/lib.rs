@@ -140,6 +140,7 @@ fn op_number(request: &Request) -> u64 {
         Request::Damaged { .. } => 17,
         Request::SyncedLength(_) => 19,
         Request::Probe { .. } => 18,
+        Request::Digests(_) => 20,
     }
 }
 

@@ -1,0 +1,145 @@
+//! A peer that comes or goes costs questions only about the blocks that differ.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::*;
+use crate::{Digest, DigestQuery, HealthMap, NameRange, PeerFuture, Redundancy, Refusal, Usage};
+
+const BLOCKS: u64 = 3000;
+
+/// Four peers with three copies of each block.
+struct Site {
+    cluster: Cluster,
+    daemons: [Option<Rebalancer>; 4],
+    asked: Arc<AtomicUsize>,
+}
+
+/// Counts the blocks about which peers that are up are asked.
+struct Counting(TcpPeers, Arc<AtomicUsize>);
+
+impl Peers for Counting {
+    fn request(&self, peer: PeerId, request: Request) -> PeerFuture {
+        if let (Request::State(query), true) = (&request, self.is_up(peer)) {
+            self.1.fetch_add(query.blocks.len(), Ordering::Relaxed);
+        }
+        self.0.request(peer, request)
+    }
+
+    fn local(&self) -> Option<PeerId> {
+        self.0.local()
+    }
+
+    fn health(&self) -> tokio::sync::watch::Receiver<HealthMap> {
+        self.0.health()
+    }
+
+    fn usage(&self, peer: PeerId) -> Option<Usage> {
+        self.0.usage(peer)
+    }
+}
+
+impl Site {
+    async fn start() -> Self {
+        let cluster = Cluster::with_capacity(4, 4, 3, 10_000).await;
+        cluster.create_volume(1, None).await;
+        store_blocks(&cluster, BLOCKS).await;
+        let mut site = Self { cluster, daemons: Default::default(), asked: Arc::default() };
+        (0..4).for_each(|index| site.start_daemon(index));
+        site.wait_for_count([0, 0, BLOCKS, 0]).await;
+        site
+    }
+
+    fn start_daemon(&mut self, index: usize) {
+        let Cluster { nodes, view, metadata, .. } = &self.cluster;
+        let server = &nodes[index].server;
+        let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), view.peers());
+        let peers = Arc::new(Counting(peers, Arc::clone(&self.asked)));
+        self.daemons[index] =
+            Some(Rebalancer::start(server, peers, metadata.clone(), view.clone()));
+    }
+
+    async fn kill_last(&mut self) {
+        self.daemons[3] = None;
+        self.cluster.nodes[3].kill().await;
+    }
+
+    /// Waits until the running peers have counted so many blocks with one copy, with two, and so on.
+    async fn wait_for_count(&self, blocks: [u64; 4]) {
+        let running = || self.cluster.nodes.iter().zip(&self.daemons).filter(|it| it.1.is_some());
+        let sum = || {
+            running().try_fold(Redundancy::default(), |sum, (node, _)| {
+                let status = *node.server.service().progress();
+                (status.unchecked_blocks == 0).then(|| sum.plus(&status.redundancy))
+            })
+        };
+        eventually("the blocks are counted", || sum().is_some_and(|it| it.blocks == blocks)).await;
+    }
+
+    /// The blocks that were asked about since the last call.
+    fn asked(&self) -> usize {
+        self.asked.swap(0, Ordering::Relaxed)
+    }
+}
+
+#[tokio::test]
+async fn a_restart_asks_only_about_what_has_changed() {
+    let mut site = Site::start().await;
+    // The first block of each comparison has no digest.
+    assert!(site.asked() < 100);
+
+    let own = holders(&site.cluster, BLOCKS).into_iter().filter(|(_, it)| it.contains(&peer(4)));
+    let own = Vec::from_iter(own.map(|(index, _)| index));
+    site.kill_last().await;
+    site.wait_for_count([0, own.len() as u64, BLOCKS - own.len() as u64, 0]).await;
+    site.asked();
+
+    site.cluster.nodes[3].store.delete(block(own[1000])).unwrap();
+    site.cluster.nodes[3].restart().await;
+    site.start_daemon(3);
+    site.wait_for_count([0, 0, BLOCKS, 0]).await;
+    assert!(site.cluster.nodes[3].holds(block(own[1000])));
+    let asked = site.asked();
+    assert!(asked < 1000, "{asked} questions, where a list of all copies has {}", 6 * BLOCKS);
+}
+
+#[tokio::test]
+async fn a_substitute_for_a_dead_peer_is_counted() {
+    let mut site = Site::start().await;
+    let all = holders(&site.cluster, BLOCKS);
+    let own = Vec::from_iter(all.iter().filter(|(_, it)| it.contains(&peer(4))));
+    site.kill_last().await;
+    let (&index, holders) = own[1000];
+    let other = (1..=3).map(peer).filter(|it| !holders.contains(it)).collect();
+    site.cluster.pool.put(other, block(index), Epoch(1), content(index)).await.unwrap();
+    site.daemons.iter().flatten().for_each(Rebalancer::trigger);
+    let lacking = own.len() as u64 - 1;
+    site.wait_for_count([0, lacking, BLOCKS - lacking, 0]).await;
+}
+
+#[tokio::test]
+async fn a_digest_has_the_copies_of_its_range_that_the_store_has_now() {
+    let site = Site::start().await;
+    let (node, ring) = (&site.cluster.nodes[0], site.cluster.ring().await.version());
+    let ask = |ring, ranges| {
+        let query = DigestQuery { peer: peer(2), ring, ranges };
+        node.server.service().execute(Request::Digests(query)).map(|(response, _)| response)
+    };
+    let borders = [(0, BLOCKS), (700, 2300), (1500, 1510), (9, 9), (BLOCKS, 2 * BLOCKS)];
+    let check = || {
+        let all = holders(&site.cluster, BLOCKS);
+        let digest = |(after, last): (u64, u64)| {
+            let shared = all.iter().filter(|(index, peers)| {
+                (after + 1..=last).contains(index) && peers.is_superset(&[peer(1), peer(2)].into())
+            });
+            shared.map(|(index, _)| Digest::of(block(*index), Seal::of(&content(*index)))).sum()
+        };
+        let ranges =
+            borders.map(|(after, last)| NameRange { after: block(after), last: block(last) });
+        assert_eq!(ask(ring, ranges.into()), Ok(Response::Digests(borders.map(digest).into())));
+    };
+    check();
+    let blocks = (1400..1600).map(block).collect();
+    node.server.service().execute(Request::Delete { epoch: Epoch(1), blocks }).unwrap();
+    check();
+    assert_eq!(ask(RingVersion(99), Vec::new()), Err(Refusal::OtherRing { current: ring }));
+}

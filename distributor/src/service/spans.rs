@@ -1,0 +1,70 @@
+//! Remembers something about each *span* of adjacent names in a store, until a block in that span changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use torus_blockstore::{BlockRef, BlockStore, VolumeId};
+
+/// The most blocks in a span.
+pub(crate) const SPAN: usize = 512;
+
+pub(crate) struct Spans<T> {
+    by_last: BTreeMap<BlockRef, Span<T>>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Span<T> {
+    pub(crate) first: BlockRef,
+    pub(crate) last: BlockRef,
+    pub(crate) value: T,
+}
+
+impl<T> Default for Spans<T> {
+    fn default() -> Self {
+        Self { by_last: BTreeMap::new() }
+    }
+}
+
+impl<T: Clone> Spans<T> {
+    /// The span of the first block after `after`. If there is none, it makes one, with the value of `new` for its names.
+    ///
+    /// It lists the store itself: a change that the list misses is [reported](Self::forget) after the span exists.
+    pub(super) fn next_or(
+        &mut self,
+        store: &dyn BlockStore,
+        after: Option<BlockRef>,
+        new: impl FnOnce(BTreeSet<BlockRef>) -> T,
+    ) -> Option<Span<T>> {
+        let (first, _) = store.list(after, 1).pop()?;
+        let end = match self.by_last.range(first..).next() {
+            Some((_, span)) if span.first <= first => return Some(span.clone()),
+            later => later.map(|(_, span)| span.first),
+        };
+        let names = store.list(after, SPAN).into_iter().map(|(name, _)| name);
+        let mut names: BTreeSet<_> =
+            names.take_while(|name| end.is_none_or(|end| *name < end)).collect();
+        // It may have been deleted since.
+        names.insert(first);
+        let span = Span { first: *names.first()?, last: *names.last()?, value: new(names) };
+        self.by_last.insert(span.last, span.clone());
+        Some(span)
+    }
+
+    /// The span that this name falls into.
+    pub(super) fn around(&mut self, name: BlockRef) -> Option<&mut Span<T>> {
+        let (_, span) = self.by_last.range_mut(name..).next()?;
+        (span.first <= name).then_some(span)
+    }
+
+    /// Must be called after a local block was added, sealed, replaced or deleted.
+    pub(super) fn forget(&mut self, name: BlockRef) {
+        if let Some(last) = self.around(name).map(|span| span.last) {
+            self.by_last.remove(&last);
+        }
+    }
+
+    /// Forgets the blocks of these volumes, which may have other places now.
+    pub(crate) fn forget_volumes(&mut self, volumes: &BTreeSet<VolumeId>) {
+        self.by_last
+            .retain(|_, span| volumes.range(span.first.volume..=span.last.volume).next().is_none());
+    }
+}
