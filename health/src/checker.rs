@@ -26,6 +26,8 @@ const ATTEMPTS: usize = 4;
 
 pub struct VolumeChecker {
     pub services: Services,
+    /// A volume with fewer blocks gets a new census whenever the peers change, as that is as cheap as waiting for their counts.
+    pub large_from_blocks: u64,
     pub(crate) path: Arc<dyn Peers>,
     pub(crate) options: Options,
 }
@@ -85,7 +87,8 @@ impl VolumeChecker {
         options: Options,
     ) -> Self {
         let pool = Arc::new(Distributor::new(block_size, Arc::clone(&path), view.clone()));
-        Self { services: Services { pool, meta, groups: Groups::default(), view }, path, options }
+        let services = Services { pool, meta, groups: Groups::default(), view };
+        Self { services, large_from_blocks: 256, path, options }
     }
 
     /// Polls the peers that have a session. Those that answer take part in the census.
@@ -131,6 +134,27 @@ impl VolumeChecker {
         let find = |id| known.volume(id, Volume::clone);
         let volumes = std::iter::successors(Some(find(id)?), |clone| find(clone.parent?.volume));
         Some(Family { volumes: volumes.collect(), unfilled: None })
+    }
+
+    pub(crate) fn is_large(&self, family: &Family) -> bool {
+        let largest_map = |volume: &Volume| {
+            let heads = volume.head.iter().chain(volume.snapshots.iter().map(|it| &it.head));
+            heads.map(|head| head.used_bytes).max()
+        };
+        let bytes: u64 = family.volumes.iter().filter_map(largest_map).sum();
+        bytes / u64::from(self.services.pool.block_size()) >= self.large_from_blocks
+    }
+
+    /// The census of the log after the last checkpoint alone.
+    pub(crate) async fn count_log(&self, poll: &PeerPoll, family: &Family) -> Result<Count, Error> {
+        let log = log_needs(&self.services, family.volume()).await?;
+        let blocks = log.blocks.iter().copied().collect();
+        let tally = Tally::default().with(poll, &family.volumes, &blocks).await?;
+        let mut count = Count::new(poll, family.volume(), tally, &blocks);
+        let log_end = LogEnd { poll, volume: family.volume(), needs: &log };
+        log_end.add_to(&mut count).await?;
+        log_end.add_doubt(&self.services, &mut count).await?;
+        Ok(count)
     }
 
     /// Takes the census, and may replace `family` with a newer one. `None` if the volume is gone.

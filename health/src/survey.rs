@@ -43,7 +43,7 @@ impl Tally {
         tally.with(poll, owners, &own).await
     }
 
-    async fn with(
+    pub(crate) async fn with(
         mut self,
         poll: &PeerPoll,
         owners: &[Volume],

@@ -189,7 +189,7 @@ impl VolumeHealth {
 }
 
 /// Whether a peer has been up since before the census. The ID of a session is the revision of its start.
-fn is_unchanged(situation: &ClusterState, census: &Census, peer: PeerId) -> bool {
+pub(crate) fn is_unchanged(situation: &ClusterState, census: &Census, peer: PeerId) -> bool {
     let presence = situation.peer(peer).map(|peer| peer.presence);
     situation.is_reliable(peer)
         && !matches!(presence, Some(Presence::Present(it)) if it.0 > census.revision.0)
@@ -224,4 +224,4 @@ impl Cause {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

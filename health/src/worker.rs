@@ -2,6 +2,7 @@
 
 mod reporter;
 mod scheduler;
+mod shortcut;
 
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use torus_volume::Services;
 
 use self::reporter::Reporter;
 use self::scheduler::{Found, Round, Scheduler};
+use self::shortcut::{Shortcut, is_flawless};
 use crate::checker::VolumeChecker;
 use crate::cluster_state::ClusterState;
 use crate::count::Count;
@@ -114,12 +116,40 @@ impl CensusTaker<'_> {
             if !self.scheduler.may_begin(id, Instant::now()) {
                 continue;
             }
-            let counted = async { self.count(&poll, id).await.map_err(setback) };
+            let large = self.checker.family(id).filter(|it| self.checker.is_large(it));
+            let large = large.filter(|_| !run.is_requested());
+            let shortcut = large.and_then(|it| self.scheduler.shortcut(&poll, &it, Instant::now()));
+            let counted = async {
+                let renewed = match shortcut {
+                    Some(Shortcut::Keep | Shortcut::Wait) => return Ok(None),
+                    Some(Shortcut::Renew) => self.renew(&poll, id).await.map_err(setback)?,
+                    None => None,
+                };
+                match renewed {
+                    Some(findings) => Ok(Some((id, findings))),
+                    None => self.count(&poll, id).await.map_err(setback),
+                }
+            };
             found.extend(
                 run.attempt(format!("volume {name} (ID {id})"), RETRY, counted).await.flatten(),
             );
         }
         Ok(None)
+    }
+
+    /// Renews the recorded census. `None` if the end of the log has a flaw.
+    async fn renew(&mut self, poll: &PeerPoll, id: VolumeId) -> Result<Option<Findings>, Error> {
+        let Some(family) = self.checker.family(id) else { return Ok(None) };
+        let Some(former) = family.volume().findings.as_deref() else { return Ok(None) };
+        let mut count = self.checker.count_log(poll, &family).await?;
+        if !is_flawless(&count.census) || !count.lost.is_empty() || count.is_log_broken {
+            return Ok(None);
+        }
+        count.census.margin = count.census.margin.weakest(former.census.margin);
+        count.census.strays.extend(&former.census.strays);
+        tracing::debug!(volume = %id, "renewed a census");
+        self.scheduler.renewed(id);
+        Ok(Some(Findings { census: count.census, since: None, ..former.clone() }))
     }
 
     /// Takes a census, with one retry: a writer may free the map that is being searched for lost ranges.

@@ -9,12 +9,12 @@ use uuid::Uuid;
 
 use super::*;
 
-fn id(number: u128) -> PeerId {
+pub(crate) fn id(number: u128) -> PeerId {
     PeerId(Uuid::from_u128(number))
 }
 
 /// A word for each peer: its host, then `!` if it is down, `+` if it has restarted since the census, `#` if it is full.
-fn situation(copies: u32, peers: &str) -> ClusterState {
+pub(crate) fn situation(copies: u32, peers: &str) -> ClusterState {
     let peer = |(word, number): (&str, u128)| Peer {
         presence: match word.contains('!') {
             true => Presence::Absent { ms: 0 },
@@ -37,17 +37,16 @@ fn situation(copies: u32, peers: &str) -> ClusterState {
     )
 }
 
-fn counted(hosts: usize, disks: usize) -> Findings {
+pub(crate) fn counted(hosts: usize, disks: usize) -> Findings {
     let census =
         Census { revision: Revision(10), margin: Margin { hosts, disks }, ..Census::default() };
     Findings { census, ..Findings::default() }
 }
 
-#[track_caller]
-fn check(copies: u32, peers: &str, findings: impl Into<Option<Findings>>, expected: &str) {
+pub(crate) fn volume_with(findings: Option<Findings>) -> Volume {
     let (volume, inode) = (VolumeId::new(1).unwrap(), INodeIndex(1));
     let position = LogPosition { inode, block: BlockIndex(0), offset: 0 };
-    let volume = Volume {
+    Volume {
         head: Some(Head {
             volume,
             inode,
@@ -58,10 +57,14 @@ fn check(copies: u32, peers: &str, findings: impl Into<Option<Findings>>, expect
             adopted: None,
             clock: None,
         }),
-        findings: findings.into().map(Box::new),
+        findings: findings.map(Box::new),
         ..Volume::new(volume, "db".to_owned(), 1 << 20, BlockSpec::default())
-    };
-    let verdict = judge(&situation(copies, peers), [&volume]).remove(0);
+    }
+}
+
+#[track_caller]
+fn check(copies: u32, peers: &str, findings: impl Into<Option<Findings>>, expected: &str) {
+    let verdict = judge(&situation(copies, peers), [&volume_with(findings.into())]).remove(0);
     let may_fail = verdict.may_fail().map_or("?".to_owned(), |it| it.to_string());
     assert_eq!(format!("{}, {may_fail} may fail", verdict.state()), expected);
 }

@@ -1,7 +1,7 @@
 //! Which volumes of a peer's share need a census, and which findings are worth a log entry. Pure.
 //!
 //! A census is *urgent* when the peers have changed or have found damage. Other censuses are limited to a fraction of
-//! the time.
+//! the time. A large volume takes a [shortcut](super::shortcut) if there is one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,19 +11,27 @@ use tokio::time::Instant;
 use torus_base::WorkerError;
 use torus_blockstore::{PeerId, VolumeId};
 use torus_metadata_core::{
-    Census, ContentVersion, Findings, Head, Known, LogPosition, Peer, Presence, Revision,
-    RingVersion, SessionId, Volume, VolumeState, Window,
+    Census, ContentVersion, Findings, Head, Known, LogPosition, Peer, Revision, RingVersion,
+    SessionId, Volume, VolumeState, Window,
 };
 use torus_volume::BlockBits;
 
+use super::shortcut::{Shortcut, is_unsettled, session_of, shortcut};
+use crate::checker::Family;
 use crate::cluster_state::ClusterState;
 use crate::count::Count;
-use crate::poll::PeerPoll;
+use crate::poll::{Answer, PeerPoll};
 use crate::verdict::{Cause, judge};
 
 /// The longest interval between two censuses: for an unsettled volume, and for any other.
 const UNSETTLED_PERIOD: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(6 * 3600);
+/// How long after a change of the peers a shortcut may put a census off. By default, an absence changes the ring before that.
+const SHORTCUT_MAX: Duration = Duration::from_secs(15 * 60);
+/// How long a shortcut waits for the session of a silent peer to expire, or for the rebalancers of small stores.
+const WAIT: Duration = Duration::from_secs(8);
+/// It waits this much longer for each block of the largest store, which is about what a census would take.
+const WAIT_PER_BLOCK: Duration = Duration::from_micros(50);
 
 pub(super) type Found = BTreeMap<VolumeId, Findings>;
 
@@ -42,7 +50,10 @@ pub(super) struct Round(Option<RingVersion>, BTreeMap<PeerId, Option<SessionId>>
 #[derive(Default)]
 pub(super) struct Scheduler {
     entries: BTreeMap<VolumeId, Entry>,
+    /// When each volume has had its last census, not counting renewals, or was first seen. It outlasts the rounds.
+    full_censuses: BTreeMap<VolumeId, Instant>,
     round: Round,
+    round_began: Option<Instant>,
     revision: Option<Revision>,
     /// A hash of the damage that the peers report: at the last call of `look`, and at the last poll.
     reported_damage: [u64; 2],
@@ -84,11 +95,10 @@ impl Round {
     }
 
     pub(super) fn of(known: &Known) -> Self {
-        let session = |presence| if let Presence::Present(it) = presence { Some(it) } else { None };
         let peers = known.peers.iter().flat_map(|peers| peers.values());
         Self(
             known.ring.as_ref().map(|it| it.version),
-            peers.map(|it| (it.id, session(it.presence))).collect(),
+            peers.map(|it| (it.id, session_of(it))).collect(),
         )
     }
 }
@@ -105,8 +115,9 @@ impl Scheduler {
             .share(peer)
             .zip(known.all.as_ref())
             .ok_or_else(|| WorkerError::postponed("this peer does not count as present"))?;
-        for entry in self.entries.values_mut() {
-            if now - entry.counted > if entry.is_unsettled { UNSETTLED_PERIOD } else { PERIOD } {
+        for (id, entry) in &mut self.entries {
+            let is_old = now - *self.full_censuses.entry(*id).or_insert(now) > PERIOD;
+            if is_old || (entry.is_unsettled && now - entry.counted > UNSETTLED_PERIOD) {
                 entry.raise(Priority::Routine);
             }
         }
@@ -114,7 +125,11 @@ impl Scheduler {
             return Ok(self.needs_roll(now).then(|| self.round.clone()));
         }
         let is_same = std::mem::replace(&mut self.round, Round::of(known)) == self.round;
+        if !is_same {
+            self.round_began = Some(now);
+        }
         self.entries.retain(|id, _| is_same && all.volumes.contains_key(id));
+        self.full_censuses.retain(|id, _| all.volumes.contains_key(id));
         let reports = known.peers.iter().flat_map(|peers| peers.values()).filter_map(|it| it.store);
         self.reported_damage[0] = reports.fold(0, |sum, it| sum.rotate_left(7) ^ it.damage);
         for volume in all.volumes.values().filter(|it| share.has(it.id)) {
@@ -224,11 +239,48 @@ impl Scheduler {
         due.into_iter().map(|(id, entry)| (*id, entry.name.clone())).collect()
     }
 
+    /// What can take the place of a census that is due.
+    pub(super) fn shortcut(
+        &self,
+        poll: &PeerPoll,
+        family: &Family,
+        now: Instant,
+    ) -> Option<Shortcut> {
+        let is_damaged = |volume: &Volume| {
+            let has_damage = |(peer, answer): (&PeerId, &Answer)| {
+                answer.damage.is_none() || self.damage.contains_key(&(volume.id, *peer))
+            };
+            poll.answers.iter().any(has_damage)
+        };
+        let is_unusual = |it: &Volume| it.feed.is_some() || it.is_incomplete || is_damaged(it);
+        if family.volumes.iter().any(is_unusual) {
+            return None;
+        }
+        let statuses: BTreeMap<_, _> =
+            poll.answers.iter().map(|(peer, answer)| (*peer, answer.status)).collect();
+        let shortcut = shortcut(&poll.situation, &statuses, family.volume())?;
+        let blocks = statuses.values().map(|status| status.used_blocks).max()?;
+        let (since, limit) = match (shortcut, self.short_since) {
+            // Only a census that names a silent peer tells readers about it.
+            (_, Some(since)) => (since, WAIT),
+            (Shortcut::Wait, None) => {
+                (self.round_began?, WAIT + WAIT_PER_BLOCK * blocks.try_into().unwrap_or(u32::MAX))
+            }
+            (Shortcut::Keep | Shortcut::Renew, None) => (self.round_began?, SHORTCUT_MAX),
+        };
+        (now - since <= limit.min(SHORTCUT_MAX)).then_some(shortcut)
+    }
+
     pub(super) fn may_begin(&self, id: VolumeId, now: Instant) -> bool {
         self.entries.get(&id).is_some_and(|entry| self.is_its_turn(entry, now))
     }
 
+    pub(super) fn renewed(&mut self, id: VolumeId) {
+        self.entries.entry(id).and_modify(|entry| entry.due = None);
+    }
+
     pub(super) fn counted(&mut self, id: VolumeId, count: &Count, time: Range<Instant>) {
+        self.full_censuses.insert(id, time.end);
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.is_unsettled =
             is_unsettled(&count.census) || count.is_moving && count.lost.is_empty();
@@ -298,9 +350,4 @@ impl Entry {
     fn raise(&mut self, priority: Priority) {
         self.due = Some(self.due.map_or(priority, |due| due.min(priority)));
     }
-}
-
-/// Whether the result of the census may change without any change of the metadata.
-fn is_unsettled(census: &Census) -> bool {
-    census.gap.is_some() || census.is_log_exposed || !census.remains.is_empty()
 }

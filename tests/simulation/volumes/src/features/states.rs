@@ -79,6 +79,8 @@ struct Court {
     cluster: Arc<Cluster>,
     chance: Chance,
     bug: Option<StateBug>,
+    /// Whether the peers treat all volumes as large ones, whose census they renew after a restart.
+    has_large_volumes: bool,
     /// Set by the first fault that may cost data.
     may_lose: Arc<AtomicBool>,
     subjects: RefCell<Vec<Rc<Subject>>>,
@@ -115,11 +117,14 @@ fn hold_court(
         layout: layout.clone(),
         ..Swarm::quiet(layout.nodes().unwrap_or_default(), 3)
     };
-    check(seed, swarm, is_verbose, async |context| run(&*start(context, chance, bug).await?).await)
+    check(seed, swarm, is_verbose, async |context| {
+        run(&*start(context, seed, chance, bug).await?).await
+    })
 }
 
 async fn start(
     context: &Arc<Context>,
+    seed: u64,
     chance: Chance,
     bug: Option<StateBug>,
 ) -> Checked<Rc<Court>> {
@@ -127,8 +132,19 @@ async fn start(
     let site = Site::start(context, 0).await?;
     let (cluster, (may_lose, subjects, full, rotten, has_worn)) =
         (Arc::clone(&site.cluster), Default::default());
-    let court =
-        Rc::new(Court { site, cluster, chance, bug, may_lose, subjects, full, rotten, has_worn });
+    let has_large_volumes = seed % 2 == 1;
+    let court = Rc::new(Court {
+        site,
+        cluster,
+        chance,
+        bug,
+        has_large_volumes,
+        may_lose,
+        subjects,
+        full,
+        rotten,
+        has_worn,
+    });
     for node in court.cluster.left() {
         spawn_local(Rc::clone(&court).run_workers(node));
     }
@@ -161,7 +177,10 @@ impl Court {
             sleep(POLL).await;
             let Some(incarnation) = node.incarnation() else { continue };
             let program = self.cluster.program_on(node.host());
-            let checker = self.checker(&program);
+            let mut checker = self.checker(&program);
+            if self.has_large_volumes {
+                checker.large_from_blocks = 0;
+            }
             let ended = async {
                 while incarnation.is_alive() {
                     sleep(POLL).await;
