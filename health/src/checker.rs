@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, VolumeId};
 use torus_distributor::{Distributor, Peers, Placer};
 use torus_metadata_core::{
-    Feed, Findings, Gap, Loss, LostLog, MetadataService, Queries, Query, Refusal, View, Volume,
+    Feed, Findings, Gap, Known, Loss, LostLog, MetadataService, Queries, Query, Refusal, View,
+    Volume,
 };
 use torus_volume::{BlockBits, Groups, LogNeeds, Losses, Needs, Options, Services, log_needs};
 
@@ -298,16 +299,18 @@ impl VolumeChecker {
 
     /// Reads the volumes linearizably. Returns whether the first still exists.
     async fn refresh(&self, family: &mut Family) -> Result<bool, Error> {
+        let Services { meta, view, .. } = &self.services;
         for (at, volume) in family.volumes.iter_mut().enumerate() {
-            match self.services.meta.volume_by_id(volume.id).await? {
-                Some((_, now)) => *volume = now,
-                // A volume in the trash does not change.
-                None if volume.trashed.is_some() => {}
-                None => match self.services.meta.volumes().await?.volumes.remove(&volume.id) {
-                    Some(now) => *volume = now,
-                    None => return Ok(at > 0),
-                },
+            let mut now = meta.volume_by_id(volume.id).await?.map(|(_, now)| now);
+            // That query leaves out the trash. A volume there may have been taken out, changed, and deleted again.
+            if now.is_none() {
+                view.catch_up().await?;
+                let read =
+                    |known: &Known| Some(known.all.as_ref()?.volumes.get(&volume.id).cloned());
+                now = view.wait_for(read).await;
             }
+            let Some(now) = now else { return Ok(at > 0) };
+            *volume = now;
         }
         Ok(true)
     }
