@@ -14,7 +14,6 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 use torus_blockstore::{BlockRef, PeerId};
-use torus_metadata_core::Queries;
 
 use self::plan::{PartPlan, Site, Sites, StewardJob, plan};
 use super::pass::{MAX_PUSHES, Pass};
@@ -244,7 +243,9 @@ impl Pass<'_> {
         if with_copies.is_empty() {
             return jobs;
         }
-        let Ok(volumes) = self.context.metadata.volumes().await else { return jobs };
+        let ids =
+            with_copies.iter().flat_map(|job| &job.release).map(|it| it.name.volume).collect();
+        let Some(volumes) = self.read_volumes(ids).await else { return jobs };
         for job in with_copies {
             let mut is_needed = false;
             for part in &job.release {

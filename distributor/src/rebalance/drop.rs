@@ -8,11 +8,11 @@
 //!    it has a durable copy with the same content.
 //! 3. This peer still uses that ring version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::join_all;
-use torus_blockstore::{BlockRef, BlockState, PeerId, Seal};
-use torus_metadata_core::{Queries, VolumeList};
+use futures::future::{join_all, try_join_all};
+use torus_blockstore::{BlockRef, BlockState, PeerId, Seal, VolumeId};
+use torus_metadata_core::{Queries, Volume};
 
 use super::pass::{Pass, SealedBlock};
 use super::windows::windows_of;
@@ -21,6 +21,8 @@ use crate::{Request, Response, StateQuery};
 /// Bytes of blocks that a peer verifies in one request. This takes much less time than the request
 /// timeout.
 const MAX_VERIFIED_BYTES: u64 = 16 << 20;
+/// For blocks of more volumes, the list of all is read.
+const MAX_SINGLE_READS: usize = 16;
 
 /// The numbers of misplaced copies that were dropped or are blocked. The others must be tried again.
 #[derive(Default)]
@@ -38,7 +40,7 @@ impl Pass<'_> {
             return Some(drops);
         }
         // The blocks were listed before this, so the metadata contains their windows.
-        let volumes = self.context.metadata.volumes().await.ok()?;
+        let volumes = self.read_volumes(sealed.iter().map(|it| it.block.volume).collect()).await?;
         let mut droppable = Vec::new();
         for sealed in sealed {
             if self.is_in_open_window(&volumes, &sealed.block, self.context.this_peer).await {
@@ -53,14 +55,30 @@ impl Pass<'_> {
         Some(drops)
     }
 
+    /// Reads at least these volumes linearizably, if they exist. `None` if the metadata does not answer.
+    pub(super) async fn read_volumes(
+        &self,
+        ids: BTreeSet<VolumeId>,
+    ) -> Option<BTreeMap<VolumeId, Volume>> {
+        let metadata = &self.context.metadata;
+        if ids.len() <= MAX_SINGLE_READS {
+            let found = try_join_all(ids.iter().map(|id| metadata.volume_by_id(*id))).await.ok()?;
+            // Only the list has the volumes in the trash.
+            if found.iter().all(Option::is_some) {
+                return Some(found.into_iter().flatten().map(|(_, it)| (it.id, it)).collect());
+            }
+        }
+        Some(metadata.volumes().await.ok()?.volumes)
+    }
+
     /// Whether an open window places the block on a peer. Returns `true` if that is unknown.
     pub(super) async fn is_in_open_window(
         &self,
-        volumes: &VolumeList,
+        volumes: &BTreeMap<VolumeId, Volume>,
         block: &BlockRef,
         peer: PeerId,
     ) -> bool {
-        let Some(volume) = volumes.volumes.get(&block.volume) else { return true };
+        let Some(volume) = volumes.get(&block.volume) else { return true };
         for window in windows_of(volume, *block) {
             let Ok(ring) = self.context.rings.version(window.ring).await else { return true };
             let layout = volume.window_layout(window, ring.ring());
