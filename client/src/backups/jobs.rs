@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use torus_backup::{BackupRequest, Error, Job, Row, Series, Work};
 use torus_blockstore::VolumeId;
-use torus_metadata::{Queries, Volume};
+use torus_metadata::{MetadataService, Query, Volume};
 
 use crate::cluster::Cluster;
 use crate::observer::Observer;
@@ -58,7 +58,8 @@ pub async fn begin(
     volumes: &[Volume],
     Creation { store, together, is_full, .. }: Creation<'_>,
 ) -> Result<Begun, Failure> {
-    let (before, mut jobs) = (cluster.query(Queries::volumes).await?.revision.0, Vec::new());
+    let before = cluster.query(|meta| meta.query(Query::Cluster)).await?.revision().0;
+    let mut jobs = Vec::new();
     for volumes in selection::groups(volumes, together) {
         jobs.extend(
             cluster
