@@ -16,7 +16,7 @@ CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint unit check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-sso test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states soak-operator simulate simulate-codes simulate-history simulate-selftest \
+	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat test-scale bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states soak-operator simulate simulate-codes simulate-history simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-operator simulate-sick simulate-room fuzz package image
 
 build:
@@ -81,6 +81,10 @@ SHARE_OF = $(or $(shell printf '%s\n' $(1) | sed -n '$(subst /,~,$(SHARE))p'),$(
 test-repeat: build
 	@tests/setup test
 	@tests/scripts/repeat $(or $(RUNS),5) $(if $(HAS_ROOT),--run-ignored all) $(addprefix --partition hash:,$(SHARE)) $(TESTS)
+
+test-scale: build
+	@tests/setup test root
+	@TORUS_TEST_SCALE=1 tests/scripts/nextest run --test it --profile long --run-ignored all --no-capture scale::
 
 test-hosts: build
 	@tests/setup test root

@@ -1,5 +1,8 @@
 //! What an act costs does not grow with the rest of the cluster, and nothing piles up. The tests count, and take no times.
 
+mod churn;
+mod costs;
+
 use std::fs;
 use std::time::Duration;
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use serde_json::Value;
 
+pub(crate) use self::wire::enter_new_network;
 pub use self::wire::{Fault, Wire, ip};
 use crate::{Folder, NbdClient, Outcome, Process, binary, inject_into, run, wait_until};
 

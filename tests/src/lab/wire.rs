@@ -95,10 +95,16 @@ fn enter(namespace: &File) {
     Errno::result(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) }).expect("root");
 }
 
-/// Moves this thread into a new namespace. Returns that, and its TUN device.
-fn create_host(host: u8) -> (File, File) {
+/// Moves this thread into a new namespace, which has only loopback.
+pub(crate) fn enter_new_network() {
     // SAFETY: the call takes no pointers.
     Errno::result(unsafe { libc::unshare(libc::CLONE_NEWNET) }).expect("root");
+    run(&tool("ip"), "link set lo up".split(' '), Duration::from_secs(60)).success();
+}
+
+/// Moves this thread into a new namespace. Returns that, and its TUN device.
+fn create_host(host: u8) -> (File, File) {
+    enter_new_network();
     let port = File::options().read(true).write(true).open("/dev/net/tun").expect("the TUN driver");
     // SAFETY: zeros are a valid `ifreq`, which is what TUNSETIFF takes. Without a name, the device is tun0.
     let created = unsafe {
@@ -109,7 +115,7 @@ fn create_host(host: u8) -> (File, File) {
     };
     Errno::result(created).expect("a TUN device");
     let address = format!("address add {}/24 dev tun0", ip(host));
-    for line in [&address, "link set tun0 up txqueuelen 10000", "link set lo up"] {
+    for line in [&address, "link set tun0 up txqueuelen 10000"] {
         run(&tool("ip"), line.split(' '), Duration::from_secs(60)).success();
     }
     // The default differs between machines, and a namespace may always choose this one.
