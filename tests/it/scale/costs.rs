@@ -113,7 +113,7 @@ impl Unit {
     fn noise(self, act: Act) -> u64 {
         match self {
             Self::Kilobytes if act.aftermath().is_zero() => 10,
-            Self::Kilobytes | Self::CpuMs => 50,
+            Self::Kilobytes | Self::CpuMs => 100,
             Self::Entries => 4,
             Self::Syncs => 12,
         }
