@@ -27,7 +27,9 @@ fn nothing_piles_up() {
     let options =
         ClusterOptions { size: "128MiB", init: &["--block-size", "64KiB"], ..Default::default() };
     let (mut cluster, port) = (Cluster::start(&options), free_port());
-    let server = cluster.torusblk(&["nbdserve", "--listen", &format!("127.0.0.1:{port}")]);
+    // The cache keeps the page of each volume until it is full.
+    let listen = format!("127.0.0.1:{port}");
+    let server = cluster.torusblk(&["nbdserve", "--listen", &listen, "--cache", "16MiB"]);
     let mut processes = vec![(server.id(), None)];
     processes.extend((0..3).map(|index| (cluster.pid(index), Some(cluster.data_dir(index)))));
     let held = || Vec::from_iter(processes.iter().map(|(pid, dir)| Held::of(*pid, dir.as_deref())));
