@@ -534,7 +534,8 @@ mod tests {
         changes.record();
         set(Health::Down);
         assert!(!is_valid(&changes));
-        assert_eq!([changes.record().1, changes.record().1], [false, true]);
+        assert!(!changes.record().1);
+        assert_eq!(changes.record(), (BTreeSet::new(), true));
         set(Health::Up { since: Instant::now() });
         set(Health::Down);
         assert!(!changes.record().1, "the peer may have answered meanwhile");
