@@ -268,7 +268,7 @@ impl Agent {
                 volume.is_compressed = false;
             }
         }
-        let ids = (self.tables.0.volumes().await?.last_id + 1..).map_while(VolumeId::new);
+        let ids = (self.tables.0.last_volume_id().await? + 1..).map_while(VolumeId::new);
         Ok(ids.zip(volumes).map(|(id, volume)| (id, volume.creation(id, feed.clone()))).collect())
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use minicbor::{Decode, Encode};
 use torus_blockstore::VolumeId;
 use torus_metadata_core::{
-    Command, MetadataService, Queries, RecordEdit, Revision, Table, Transaction, VolumeEdit,
+    Command, MetadataService, Queries, Record, RecordEdit, Revision, Table, Transaction, VolumeEdit,
 };
 
 use crate::error::Result;
@@ -67,6 +67,13 @@ pub(crate) fn decode<T: for<'b> Decode<'b, ()>>(name: &str, bytes: &[u8]) -> Res
     minicbor::decode(bytes).map_err(|_| Error::Format { name: name.to_owned() })
 }
 
+fn rows<T: Value>(records: BTreeMap<String, Record>) -> Result<BTreeMap<String, Row<T>>> {
+    let rows = records.into_iter().map(|(key, (revision, bytes))| {
+        Ok((key.clone(), Row { value: decode(&key, &bytes)?, key, revision }))
+    });
+    rows.collect()
+}
+
 /// Repeats `change` while it fails because others were faster.
 pub(crate) async fn retry_on_conflict<T>(mut change: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let mut races = 0;
@@ -94,16 +101,19 @@ impl Tables {
         Ok(known.1.into_values().collect())
     }
 
+    /// Like [`all`](Self::all). With a volume, it may leave out the records that are about others only.
+    pub async fn about<T: Value>(&self, volume: Option<VolumeId>) -> Result<Vec<Row<T>>> {
+        let Some(volume) = volume else { return self.all().await };
+        Ok(rows(self.0.records_about(T::TABLE, volume).await?)?.into_values().collect())
+    }
+
     /// Reads a table again if it has changed.
     pub async fn refresh<T: Value>(
         &self,
         known: &mut (Revision, BTreeMap<String, Row<T>>),
     ) -> Result<()> {
         if let Some((read_at, records)) = self.0.records(T::TABLE, known.0).await? {
-            let rows = records.into_iter().map(|(key, (revision, bytes))| {
-                Ok((key.clone(), Row { value: decode(&key, &bytes)?, key, revision }))
-            });
-            *known = (read_at, rows.collect::<Result<_>>()?);
+            *known = (read_at, rows(records)?);
         }
         Ok(())
     }
@@ -132,5 +142,22 @@ impl Tables {
             self.commit(vec![row.save()]).await.map(drop)
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Work;
+
+    #[test]
+    fn the_metadata_finds_the_volumes_of_records() {
+        fn volumes_of<T: Value>(value: &T) -> Vec<VolumeId> {
+            T::TABLE.volumes_of(&encode(value))
+        }
+        let ids = Vec::from_iter([7, 300].map(|id| VolumeId::new(id).unwrap()));
+        assert_eq!(volumes_of(&Plan::new(ids.clone(), "daily:7".parse().unwrap(), None)), ids);
+        assert_eq!(volumes_of(&Job::new(Work::Snapshots, ids.clone(), None)), ids);
+        assert_eq!(volumes_of(&Series::new("s3", ids[0], Default::default())), ids[..1]);
     }
 }

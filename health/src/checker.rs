@@ -10,8 +10,7 @@ use futures::future::BoxFuture;
 use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, VolumeId};
 use torus_distributor::{Distributor, Peers, Placer};
 use torus_metadata_core::{
-    Feed, Findings, Gap, Known, Loss, LostLog, MetadataService, Queries, Query, Refusal, View,
-    Volume,
+    Feed, Findings, Gap, Loss, LostLog, MetadataService, Queries, Query, Refusal, View, Volume,
 };
 use torus_volume::{BlockBits, Groups, LogNeeds, Losses, Needs, Options, Services, log_needs};
 
@@ -299,17 +298,10 @@ impl VolumeChecker {
 
     /// Reads the volumes linearizably. Returns whether the first still exists.
     async fn refresh(&self, family: &mut Family) -> Result<bool, Error> {
-        let Services { meta, view, .. } = &self.services;
+        let ids = family.volumes.iter().map(|it| it.id).collect();
+        let mut found = self.services.meta.volumes_by_id(ids).await?;
         for (at, volume) in family.volumes.iter_mut().enumerate() {
-            let mut now = meta.volume_by_id(volume.id).await?.map(|(_, now)| now);
-            // That query leaves out the trash. A volume there may have been taken out, changed, and deleted again.
-            if now.is_none() {
-                view.catch_up().await?;
-                let read =
-                    |known: &Known| Some(known.all.as_ref()?.volumes.get(&volume.id).cloned());
-                now = view.wait_for(read).await;
-            }
-            let Some(now) = now else { return Ok(at > 0) };
+            let Some(now) = found.remove(&volume.id) else { return Ok(at > 0) };
             *volume = now;
         }
         Ok(true)

@@ -7,7 +7,7 @@ use torus_backup::{
     Tables,
 };
 use torus_blockstore::VolumeId;
-use torus_metadata::{Error as MetadataError, FeatureLevel, Volume, final_name};
+use torus_metadata::{Error as MetadataError, FeatureLevel, Queries, Volume, final_name};
 
 use crate::Failure;
 use crate::backups::schedules;
@@ -64,10 +64,11 @@ impl BackupStatus {
             return Ok(Self::default());
         }
         let tables = Tables(cluster.meta());
+        let only = if let [volume] = volumes { Some(volume.id) } else { None };
         let (plans, series, mut jobs, mirrors, mut stores) = match tokio::try_join!(
-            tables.all::<Plan>(),
-            tables.all(),
-            tables.all::<Job>(),
+            tables.about::<Plan>(only),
+            tables.about(only),
+            tables.about::<Job>(only),
             tables.all(),
             tables.all::<StoreSettings>()
         ) {
@@ -78,12 +79,13 @@ impl BackupStatus {
             (now_ms(), volumes.iter().map(|it| (it.id, it.name.clone())).collect());
         jobs.retain(|it| it.value.volumes.iter().any(|id| names.contains_key(id)));
         let trashed = volumes.iter().filter(|it| it.trashed.is_some()).map(|it| it.id).collect();
-        let is_partly_known = |plan: &Row<Plan>| {
-            let known = plan.value.volumes.iter().filter(|id| names.contains_key(id)).count();
-            (1..plan.value.volumes.len()).contains(&known)
-        };
-        if plans.iter().any(is_partly_known) {
-            names.extend(cluster.volumes().await?.into_iter().map(|it| (it.id, it.name)));
+        let is_known = |id: &VolumeId| names.contains_key(id);
+        let groups = plans.iter().map(|it| &it.value.volumes).filter(|it| it.iter().any(is_known));
+        let others = BTreeSet::from_iter(groups.flatten().copied().filter(|id| !is_known(id)));
+        if !others.is_empty() {
+            let found = cluster.query(|meta| meta.volumes_by_id(others)).await?;
+            let live = found.into_values().filter(|it| it.trashed.is_none());
+            names.extend(live.map(|it| (it.id, it.name)));
         }
         let mut status = Self { at_ms, names, trashed, jobs, mirrors, ..Self::default() };
         status.targets = status.find_targets(volumes, &plans, series, &stores);

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use torus_blockstore::{BlockRef, BlockState, PeerId, Seal, VolumeId};
 use torus_metadata_core::{Queries, Volume};
 
@@ -21,8 +21,6 @@ use crate::{Request, Response, StateQuery};
 /// Bytes of blocks that a peer verifies in one request. This takes much less time than the request
 /// timeout.
 const MAX_VERIFIED_BYTES: u64 = 16 << 20;
-/// For blocks of more volumes, the list of all is read.
-const MAX_SINGLE_READS: usize = 16;
 
 /// The numbers of misplaced copies that were dropped or are blocked. The others must be tried again.
 #[derive(Default)]
@@ -60,15 +58,7 @@ impl Pass<'_> {
         &self,
         ids: BTreeSet<VolumeId>,
     ) -> Option<BTreeMap<VolumeId, Volume>> {
-        let metadata = &self.context.metadata;
-        if ids.len() <= MAX_SINGLE_READS {
-            let found = try_join_all(ids.iter().map(|id| metadata.volume_by_id(*id))).await.ok()?;
-            // Only the list has the volumes in the trash.
-            if found.iter().all(Option::is_some) {
-                return Some(found.into_iter().flatten().map(|(_, it)| (it.id, it)).collect());
-            }
-        }
-        Some(metadata.volumes().await.ok()?.volumes)
+        self.context.metadata.volumes_by_id(ids).await.ok()
     }
 
     /// Whether an open window places the block on a peer. Returns `true` if that is unknown.

@@ -16,7 +16,7 @@ use torus_metadata_core::{
 };
 use torus_volume::BlockBits;
 
-use super::shortcut::{Shortcut, is_unsettled, session_of, shortcut};
+use super::shortcut::{Shortcut, is_unsettled, shortcut};
 use crate::checker::Family;
 use crate::cluster_state::ClusterState;
 use crate::count::Count;
@@ -98,7 +98,7 @@ impl Round {
         let peers = known.peers.iter().flat_map(|peers| peers.values());
         Self(
             known.ring.as_ref().map(|it| it.version),
-            peers.map(|it| (it.id, session_of(it))).collect(),
+            peers.map(|it| (it.id, it.presence.session())).collect(),
         )
     }
 }

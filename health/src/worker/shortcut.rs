@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::PeerId;
 use torus_distributor::{Redundancy, Status};
-use torus_metadata_core::{Census, Peer, Presence, Revision, SessionId, Volume, Window};
+use torus_metadata_core::{Census, Revision, Volume, Window};
 
 use crate::cluster_state::ClusterState;
 use crate::verdict::is_unchanged;
@@ -46,7 +46,8 @@ pub(super) fn shortcut(
         return None;
     }
     // The ID of a session is the revision of its start.
-    let newest = situation.peers.iter().filter_map(session_of).map(|it| Revision(it.0)).max();
+    let sessions = situation.peers.iter().filter_map(|peer| peer.presence.session());
+    let newest = sessions.map(|it| Revision(it.0)).max();
     let is_complete = |status: &Status| {
         let Redundancy { incomplete, unreadable, missing_bytes, .. } = status.redundancy;
         let is_current = status.ring == situation.ring.version.0
@@ -72,10 +73,6 @@ pub(super) fn is_flawless(census: &Census) -> bool {
 /// Whether the result of the census may change without any change of the metadata.
 pub(super) fn is_unsettled(census: &Census) -> bool {
     census.gap.is_some() || census.is_log_exposed || !census.remains.is_empty()
-}
-
-pub(super) fn session_of(peer: &Peer) -> Option<SessionId> {
-    if let Presence::Present(session) = peer.presence { Some(session) } else { None }
 }
 
 #[cfg(test)]

@@ -294,6 +294,12 @@ pub enum Presence {
     },
 }
 
+impl Presence {
+    pub fn session(self) -> Option<SessionId> {
+        if let Self::Present(session) = self { Some(session) } else { None }
+    }
+}
+
 impl fmt::Display for Presence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

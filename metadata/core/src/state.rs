@@ -240,18 +240,10 @@ impl State {
             Query::Volumes => self.list(self.volumes.values().chain(self.trash.values())),
             Query::LiveVolumes => self.list(self.volumes.values()),
             Query::Family(id) => self.list(self.volumes.family(*id).into_values()),
-            Query::Deleted(ids) => {
-                let is_deleted = |id: &VolumeId| {
-                    id.get() <= self.last_volume_id
-                        && !self.volumes.contains_key(id)
-                        && !self.trash.contains_key(id)
-                        && !self.lost.iter().any(|lost| lost.contains(&id.get()))
-                };
-                Answer::Deleted {
-                    volumes: ids.iter().copied().filter(is_deleted).collect(),
-                    revision,
-                }
+            Query::VolumesById(ids) => {
+                self.list(ids.iter().filter_map(|id| self.live_or_trashed(*id)))
             }
+            Query::Deleted(ids) => self.deleted_among(ids),
             Query::VolumesFrom(first) => {
                 let mut rest = self.volumes.range(*first..);
                 let volumes = rest.by_ref().take(PAGE_VOLUMES).cloned().collect();
@@ -283,6 +275,7 @@ impl State {
             Query::IncidentsAfter(number) => self.incidents_after(*number),
             Query::Record(table, key) => self.one_record(*table, key),
             Query::Records(table, known) => self.records(*table, *known),
+            Query::RecordsAbout(table, volume) => self.records_about(*table, *volume),
             Query::Audit => self.audit_page(None),
             Query::AuditAfter(number) => self.audit_page(Some(*number)),
         }

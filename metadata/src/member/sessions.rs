@@ -16,6 +16,7 @@ use crate::model::{FeatureLevel, SessionId};
 use crate::now_ms;
 use crate::rpc::Failure;
 use crate::server::deadlines::Deadlines;
+use crate::state::State;
 
 /// How often expired sessions are looked for.
 const TICK: Duration = Duration::from_millis(100);
@@ -75,11 +76,7 @@ async fn expire(core: &Core, node: &RaftNode, token: LeaderToken) {
         if expired.is_empty() {
             continue;
         }
-        for session in &expired {
-            let owner =
-                core.replica.read().state.sessions_by_id().get(session).map(|it| it.owner.clone());
-            tracing::info!(%session, owner, "the session has expired");
-        }
+        log_losses(&core.replica.read().state, &expired);
         // Retried until it is decided: meanwhile the sessions can neither be extended nor reported
         // as ended.
         let expire = Proposal::Expire { token, sessions: expired };
@@ -88,6 +85,14 @@ async fn expire(core: &Core, node: &RaftNode, token: LeaderToken) {
                 return;
             }
         }
+    }
+}
+
+fn log_losses(state: &State, expired: &[SessionId]) {
+    let in_use = state.sessions_in_use();
+    for session in expired.iter().filter(|session| in_use.contains(session)) {
+        let owner = state.sessions_by_id().get(session).map(|it| &it.owner);
+        tracing::info!(%session, owner, "the session has expired");
     }
 }
 

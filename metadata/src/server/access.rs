@@ -103,6 +103,7 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
             | Query::LiveVolumes
             | Query::Family(_)
             | Query::Deleted(_)
+            | Query::VolumesById(_)
             | Query::VolumesFrom(_)
             | Query::VolumeByName(_)
             | Query::VolumeById(_)
@@ -110,9 +111,11 @@ fn allows(state: &State, (id, user): &(Uuid, User), call: &Call) -> bool {
             | Query::Peers
             | Query::Group => true,
             Query::Record(Table::Secrets | Table::Requests, _)
-            | Query::Records(Table::Secrets | Table::Requests, _) => false,
+            | Query::Records(Table::Secrets | Table::Requests, _)
+            | Query::RecordsAbout(Table::Secrets | Table::Requests, _) => false,
             Query::Record(..)
             | Query::Records(..)
+            | Query::RecordsAbout(..)
             | Query::Sessions
             | Query::Tokens
             | Query::Credentials

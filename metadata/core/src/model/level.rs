@@ -90,6 +90,8 @@ impl FeatureLevel {
     pub const AUDIT: Self = Self(11);
     /// From this level on, only credentials and logins with a record are valid, and records age by the leader's count.
     pub const ACCESS: Self = Self(11);
+    /// From this level on, a backup store says which names each series has had.
+    pub const DIRECTORY: Self = Self(11);
     /// From this level on, the snapshots of users leave room for those of schedules, backups and mirrors.
     pub const OWNED_SNAPSHOTS: Self = Self(11);
 

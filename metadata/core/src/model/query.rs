@@ -59,7 +59,7 @@ pub enum Query {
     #[n(16)]
     Ledger,
     /// A volume with its ancestors and descendants outside of the trash. Members before level 11 know neither this query
-    /// nor the next two.
+    /// nor those that follow.
     #[n(17)]
     Family(#[n(0)] VolumeId),
     /// The volumes outside of the trash.
@@ -68,6 +68,12 @@ pub enum Query {
     /// Which of these volumes were deleted for good.
     #[n(19)]
     Deleted(#[n(0)] Vec<VolumeId>),
+    /// Those of these volumes that exist, also in the trash.
+    #[n(20)]
+    VolumesById(#[n(0)] BTreeSet<VolumeId>),
+    /// The records of a table, except those that are [about other volumes](Table::volumes_of) only.
+    #[n(21)]
+    RecordsAbout(#[n(0)] Table, #[n(1)] VolumeId),
 }
 
 /// The answer to a query, with the revision at which the state was read.

@@ -42,6 +42,23 @@ pub enum Table {
 impl Table {
     /// The key of a receiver's secret is this prefix and its name. Store names have no slash, so keys cannot collide.
     pub const RECEIVER_SECRET: &str = "receiver/";
+
+    /// The volumes that a value is about. Queries use this, and commands must not: it knows one field of the records in
+    /// `backup/src/records.rs`, whose tests check that.
+    pub fn volumes_of(self, value: &[u8]) -> Vec<VolumeId> {
+        let field = |number| {
+            let mut decoder = minicbor::Decoder::new(value);
+            decoder.array()?;
+            (0..number).try_for_each(|_| decoder.skip()).map(|()| decoder)
+        };
+        let found = match self {
+            Self::Plans => field(0).and_then(|mut it| it.decode()),
+            Self::Series => field(1).and_then(|mut it| Ok(vec![it.decode()?])),
+            Self::Jobs => field(2).and_then(|mut it| it.decode()),
+            _ => Ok(Vec::new()),
+        };
+        found.unwrap_or_default()
+    }
 }
 
 /// A value, and the revision that has written it.

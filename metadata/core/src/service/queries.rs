@@ -1,9 +1,9 @@
 //! The queries of the service as methods, each with its own type of result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use torus_blockstore::VolumeId;
 
 use crate::model::{
@@ -14,6 +14,8 @@ use crate::model::{
 use crate::service::MetadataService;
 use crate::service::error::Error;
 
+const OTHER_ANSWER: Error = Error::Protocol { what: "the answer is for another query" };
+
 /// Makes a method of each line: the query that it sends, and what it takes from the answer.
 macro_rules! queries {
     ($($(#[$doc:meta])* fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty =
@@ -22,7 +24,7 @@ macro_rules! queries {
         fn $name(&self $(, $argument: $type)*) -> BoxFuture<'_, Result<$result, Error>> {
             let result = |answer| match answer? {
                 $answer => Ok($value),
-                _ => Err(Error::Protocol { what: "the answer is for another query" }),
+                _ => Err(OTHER_ANSWER),
             };
             self.query($query).map(result).boxed()
         }
@@ -45,6 +47,8 @@ pub trait Queries: MetadataService {
         fn volume_defaults() -> VolumeDefaults =
             Query::Cluster, Answer::Cluster { defaults, .. } => defaults;
         fn level() -> FeatureLevel = Query::Cluster, Answer::Cluster { level, .. } => level;
+        /// The highest volume ID that was ever assigned.
+        fn last_volume_id() -> u64 = Query::Cluster, Answer::Cluster { last_volume_id, .. } => last_volume_id;
         fn volumes() -> VolumeList =
             Query::Volumes, Answer::Volumes { volumes, last_volume_id, lost, revision, trash } =>
             VolumeList::new(volumes.into_iter().chain(trash), last_volume_id, lost, revision);
@@ -86,27 +90,60 @@ pub trait Queries: MetadataService {
 
     /// The volumes outside of the trash, in the order of their IDs.
     fn live_volumes(&self) -> BoxFuture<'_, Result<Vec<Volume>, Error>> {
-        some_volumes(self, Query::LiveVolumes).boxed()
+        some_volumes(self, Query::LiveVolumes).map_ok(|(live, _)| live).boxed()
     }
 
     /// The same, but it may leave out those that are neither this volume, nor its ancestors, nor its descendants.
     fn family(&self, id: VolumeId) -> BoxFuture<'_, Result<Vec<Volume>, Error>> {
-        some_volumes(self, Query::Family(id)).boxed()
+        some_volumes(self, Query::Family(id)).map_ok(|(live, _)| live).boxed()
+    }
+
+    /// Those of these volumes that exist, also in the trash. It may include others.
+    fn volumes_by_id(
+        &self,
+        ids: BTreeSet<VolumeId>,
+    ) -> BoxFuture<'_, Result<BTreeMap<VolumeId, Volume>, Error>> {
+        let by_id = |(live, trash): (Vec<Volume>, Vec<Volume>)| {
+            live.into_iter().chain(trash).map(|it| (it.id, it)).collect()
+        };
+        some_volumes(self, Query::VolumesById(ids)).map_ok(by_id).boxed()
+    }
+
+    /// The records of a table. It may leave out those that are about other volumes only.
+    fn records_about(
+        &self,
+        table: Table,
+        volume: VolumeId,
+    ) -> BoxFuture<'_, Result<BTreeMap<String, Record>, Error>> {
+        let all = Query::Records(table, Revision::default());
+        let result = |answer| match answer? {
+            Answer::Records { records, .. } => Ok(records.unwrap_or_default()),
+            _ => Err(OTHER_ANSWER),
+        };
+        some_or_all(self, Query::RecordsAbout(table, volume), all).map(result).boxed()
     }
 }
 
-/// An older member does not understand the query, and is asked for all volumes.
+/// Returns the volumes outside of the trash, and those in it.
 async fn some_volumes(
     service: &(impl MetadataService + ?Sized),
     query: Query,
-) -> Result<Vec<Volume>, Error> {
-    let answer = match service.query(query).await {
-        Err(Error::Protocol { .. }) => service.query(Query::Volumes).await,
+) -> Result<(Vec<Volume>, Vec<Volume>), Error> {
+    match some_or_all(service, query, Query::Volumes).await? {
+        Answer::Volumes { volumes, trash, .. } => Ok((volumes, trash)),
+        _ => Err(OTHER_ANSWER),
+    }
+}
+
+/// An older member does not understand the query for `some`, and is asked for `all`.
+async fn some_or_all(
+    service: &(impl MetadataService + ?Sized),
+    some: Query,
+    all: Query,
+) -> Result<Answer, Error> {
+    match service.query(some).await {
+        Err(Error::Protocol { .. }) => service.query(all).await,
         answer => answer,
-    };
-    match answer? {
-        Answer::Volumes { volumes, .. } => Ok(volumes),
-        _ => Err(Error::Protocol { what: "the answer is for another query" }),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
+use torus_blockstore::VolumeId;
 
 use super::{Change, State};
 use crate::model::{Answer, Record, RecordEdit, Refusal, Revision, Table, Transaction};
@@ -47,6 +48,16 @@ impl State {
     pub(super) fn one_record(&self, table: Table, key: &str) -> Answer {
         let record = self.tables.get(&table).and_then(|rows| rows.records.get(key)).cloned();
         Answer::Record { record, revision: self.revision }
+    }
+
+    pub(super) fn records_about(&self, table: Table, volume: VolumeId) -> Answer {
+        let all = self.tables.get(&table).into_iter().flat_map(|rows| &rows.records);
+        let found = all.filter(|(_, (_, value))| {
+            let volumes = table.volumes_of(value);
+            volumes.is_empty() || volumes.contains(&volume)
+        });
+        let records = found.map(|(key, record)| (key.clone(), record.clone())).collect();
+        Answer::Records { records: Some(records), revision: self.revision }
     }
 
     pub(super) fn records(&self, table: Table, known: Revision) -> Answer {

@@ -1,5 +1,7 @@
 //! Sessions. Only the leader knows when one has expired.
 
+use std::collections::BTreeSet;
+
 use super::{Change, State, requests};
 use crate::model::{
     Disconnect, Event, FeatureLevel, LostClient, Outcome, Refusal, Session, SessionId,
@@ -11,6 +13,12 @@ const TTL_MIN_MS: u32 = 100;
 const TTL_MAX_MS: u32 = 3_600_000;
 
 impl State {
+    /// The sessions whose end would release something. A client that has closed its volume leaves its session to expire.
+    pub fn sessions_in_use(&self) -> BTreeSet<SessionId> {
+        let of_peers = self.peers.values().filter_map(|peer| peer.presence.session());
+        self.volumes.values().flat_map(Volume::sessions).copied().chain(of_peers).collect()
+    }
+
     pub(super) fn open_session(
         &mut self,
         owner: String,

@@ -10,13 +10,27 @@ use std::time::Duration;
 use torus_blockstore::VolumeId;
 
 use super::{Change, State};
-use crate::model::{Command, Event, Outcome, Refusal, Trashed, Volume};
+use crate::model::{Answer, Command, Event, Outcome, Refusal, Trashed, Volume};
 
 const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 /// How often the leader counts. The first step may come at once, so each volume gets one more.
 const STEP_MS: u64 = 600_000;
 
 impl State {
+    pub(super) fn live_or_trashed(&self, id: VolumeId) -> Option<&Volume> {
+        self.volumes.get(&id).or_else(|| self.trash.get(&id))
+    }
+
+    pub(super) fn deleted_among(&self, ids: &[VolumeId]) -> Answer {
+        let is_deleted = |id: &VolumeId| {
+            id.get() <= self.last_volume_id
+                && self.live_or_trashed(*id).is_none()
+                && !self.lost.iter().any(|lost| lost.contains(&id.get()))
+        };
+        let volumes = ids.iter().copied().filter(is_deleted).collect();
+        Answer::Deleted { volumes, revision: self.revision }
+    }
+
     pub(super) fn trash_volume(
         &mut self,
         id: VolumeId,

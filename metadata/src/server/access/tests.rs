@@ -124,6 +124,10 @@ fn each_role_has_its_calls() {
 fn a_viewer_changes_nothing_and_automation_changes_only_volumes() {
     let calls = [
         (Call::Query(Query::Audit, Freshness::Stale), [true, true]),
+        (
+            Call::Query(Query::RecordsAbout(Table::Secrets, volume(1)), Freshness::Stale),
+            [false, false],
+        ),
         (Call::Query(Query::Record(Table::Secrets, "s".into()), Freshness::Stale), [false, false]),
         (
             execute(Command::OpenSession { owner: "host".into(), ttl_ms: 1000, origin: None }),

@@ -3,7 +3,7 @@
 use torus_blockstore::{PeerId, VolumeId};
 
 use super::known::Known;
-use crate::model::{Presence, SessionId};
+use crate::model::SessionId;
 
 /// The part of the work that falls to one of the present peers. Their views can differ for a moment, so it must be harmless
 /// if two peers do the same.
@@ -17,10 +17,8 @@ pub struct Share {
 impl Known {
     /// `None` unless the peer is present.
     pub fn share(&self, peer: PeerId) -> Option<Share> {
-        let present = self.peers.as_ref()?.values().filter_map(|peer| match peer.presence {
-            Presence::Present(session) => Some((peer.id, session)),
-            _ => None,
-        });
+        let peers = self.peers.as_ref()?.values();
+        let present = peers.filter_map(|peer| Some((peer.id, peer.presence.session()?)));
         let (ids, sessions): (Vec<_>, _) = present.unzip();
         Some(Share { sessions, position: ids.iter().position(|id| *id == peer)? })
     }
