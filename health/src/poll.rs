@@ -31,7 +31,7 @@ pub struct PeerPoll {
     pub(crate) answers: BTreeMap<PeerId, Answer>,
     /// The peers that are assumed to be down. Their blocks do not count, but can still be read.
     pub(crate) leaving: BTreeSet<PeerId>,
-    /// For each parent volume, the blocks shared by its clones that were already counted, and their tally.
+    /// For each ancestor of a clone, those of its blocks that were already counted, and their tally.
     pub(crate) shared: Mutex<BTreeMap<VolumeId, (BlockBits, Tally)>>,
 }
 

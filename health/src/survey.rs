@@ -23,24 +23,28 @@ struct Placed {
 }
 
 impl Tally {
-    /// `owners` are the volumes that the blocks belong to. The result may also have blocks of other clones of the parent.
+    /// `owners` are the volumes that the blocks belong to. The result may also have blocks that other clones need of them.
     pub(crate) async fn of(
         poll: &PeerPoll,
         owners: &[Volume],
         blocks: &BlockBits,
     ) -> Result<Self, Error> {
-        let parent = owners.get(1).filter(|_| owners.iter().all(|it| it.feed.is_none()));
-        let Some(parent) = parent else { return Self::default().with(poll, owners, blocks).await };
-        let mut shared = poll.shared.lock().await;
-        let (mut counted, tally) = shared.remove(&parent.id).unwrap_or_default();
-        let (own, new): (BlockBits, BlockBits) = blocks
-            .iter()
-            .filter(|it| !counted.contains(*it))
-            .partition(|it| it.volume == owners[0].id);
-        let tally = tally.with(poll, owners, &new).await?;
-        counted.extend(new.iter());
-        shared.insert(parent.id, (counted, tally.clone()));
-        tally.with(poll, owners, &own).await
+        if owners.len() == 1 || owners.iter().any(|it| it.feed.is_some()) {
+            return Self::default().with(poll, owners, blocks).await;
+        }
+        let mut by_owner = BTreeMap::<_, BlockBits>::new();
+        blocks.iter().for_each(|block| _ = by_owner.entry(block.volume).or_default().insert(block));
+        let own = by_owner.remove(&owners[0].id).unwrap_or_default();
+        let (mut sum, mut shared) = (Self::default(), poll.shared.lock().await);
+        for (ancestor, blocks) in by_owner {
+            let (mut counted, tally) = shared.remove(&ancestor).unwrap_or_default();
+            let new: BlockBits = blocks.iter().filter(|it| !counted.contains(*it)).collect();
+            let tally = tally.with(poll, owners, &new).await?;
+            counted.extend(new.iter());
+            sum.add(&tally);
+            shared.insert(ancestor, (counted, tally));
+        }
+        sum.with(poll, owners, &own).await
     }
 
     pub(crate) async fn with(

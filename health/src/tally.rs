@@ -28,3 +28,15 @@ pub(crate) struct BlockHealth {
     /// The peers where the block belongs that are down or leaving.
     pub(crate) awaited: Vec<PeerId>,
 }
+
+impl Tally {
+    pub(crate) fn add(&mut self, other: &Self) {
+        for (health, blocks) in &other.flawed {
+            self.flawed.entry(health.clone()).or_default().extend(blocks.iter());
+        }
+        self.margin = self.margin.into_iter().chain(other.margin).reduce(Margin::weakest);
+        self.holders.extend(&other.holders);
+        self.remains.extend(&other.remains);
+        self.is_moving |= other.is_moving;
+    }
+}
