@@ -56,13 +56,14 @@ impl Store {
     ) -> Result<(Names, Answer)> {
         let wanted: BTreeSet<_> =
             choice.names.iter().filter_map(|it| it.split('@').next()).collect();
-        let is_wanted = |newest: &Manifest| {
-            newest.series_names.as_ref().is_none_or(|names| {
-                names.iter().chain(current.get(&newest.folder)).any(|it| wanted.contains(&**it))
-            })
+        let renamed = current.iter().filter(|(_, name)| wanted.contains(name.as_str()));
+        let folders = match wanted.is_empty() {
+            true => None,
+            false => {
+                Some(self.folders_for(&wanted, &renamed.map(|(it, _)| &**it).collect()).await?)
+            }
         };
-        let (mut backups, damaged) =
-            self.backups((!wanted.is_empty()).then_some(is_wanted)).await?;
+        let (mut backups, damaged) = self.backups(folders.as_ref()).await?;
         for backup in &mut backups {
             backup.current_name = current.get(&backup.folder).cloned();
         }

@@ -6,6 +6,7 @@
 
 mod day_start;
 mod defaults;
+mod directory;
 mod error;
 mod ids;
 mod job;

@@ -18,6 +18,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use minicbor::{Decode, Encode};
 use torus_base::RateLimit;
@@ -27,7 +28,6 @@ use torus_volume::StoredPage;
 use crate::error::Result;
 use crate::ids::ObjectId;
 use crate::segment::{Pack, Root, Segment};
-use crate::store::backend::parent;
 use crate::store::{IN_FLIGHT, LABEL, Store};
 use crate::tables::{decode, retry_on_conflict};
 use crate::{Error, Manifest};
@@ -88,26 +88,12 @@ impl Store {
     }
 
     /// The backups, and the errors of damaged manifests. Those must not keep anybody from the others.
-    ///
-    /// With `is_wanted`, it reads only the newest manifest of each series, and the others unless that returns `false`.
     pub(crate) async fn backups(
         &self,
-        is_wanted: Option<impl Fn(&Manifest) -> bool>,
+        only_in: Option<&BTreeSet<String>>,
     ) -> Result<(Vec<Manifest>, Vec<Error>)> {
-        let read = retry_on_conflict(async || {
-            let mut names = self.index_names(LABEL, MANIFEST).await?;
-            if let Some(is_wanted) = &is_wanted {
-                names.sort_by_key(|name| number_of(name, MANIFEST));
-                let newest: BTreeMap<_, _> =
-                    names.iter().map(|it| (parent(it), it.clone())).collect();
-                let found = self.read_all::<Manifest>(newest.values().cloned().collect()).await?;
-                let series = newest.into_keys().zip(found);
-                let wanted = series.filter(|(_, it)| it.as_ref().ok().is_none_or(is_wanted));
-                let wanted: BTreeSet<_> = wanted.map(|(folder, _)| folder.to_owned()).collect();
-                names.retain(|name| wanted.contains(parent(name)));
-            }
-            self.read_all(names).await
-        });
+        let read =
+            retry_on_conflict(async || self.read_all(self.manifest_names(only_in).await?).await);
         let (mut backups, mut damaged) = (Vec::new(), Vec::new());
         for found in read.await? {
             match found {
@@ -116,6 +102,23 @@ impl Store {
             }
         }
         Ok((backups, damaged))
+    }
+
+    async fn manifest_names(&self, only_in: Option<&BTreeSet<String>>) -> Result<Vec<String>> {
+        let Some(folders) = only_in else { return self.index_names(LABEL, MANIFEST).await };
+        if folders.len() <= IN_FLIGHT {
+            let list = async |it: &String| {
+                self.index_names(&self.folder(it).index("state"), MANIFEST).await
+            };
+            match try_join_all(folders.iter().map(list)).await {
+                // The folder may have lost its state. Only the list of the whole index has another end.
+                Err(Error::IncompleteList { .. }) => {}
+                lists => return Ok(lists?.concat()),
+            }
+        }
+        let mut names = self.index_names(LABEL, MANIFEST).await?;
+        names.retain(|name| name.split('/').nth(1).is_some_and(|folder| folders.contains(folder)));
+        Ok(names)
     }
 
     /// Reads the objects of one kind in the folder of `last`.
@@ -399,6 +402,12 @@ impl Folder<'_> {
     ) -> Result<()> {
         self.store.lock(self.manifest_name(backup.number), until_ms).await?;
         self.store.lock(backup.root.name(self.name), until_ms).await?;
+        let announcement = self.store.announcement(self.name, backup.series_names.as_ref());
+        match self.store.lock(announcement, until_ms).await {
+            // Older releases make none.
+            Err(Error::Damaged { .. }) => {}
+            locked => locked?,
+        }
         let mut damage = Ok(());
         for (number, id) in self.root(backup.root).await? {
             match self.lock_segment(number, id, until_ms, locked).await {

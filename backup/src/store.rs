@@ -3,6 +3,7 @@
 //! | name | content |
 //! |---|---|
 //! | `index/torus-store`, `index/torus-store-copy` | the `label`; never encrypted |
+//! | `index/names-FOLDER-FILTER` | which names that volume has had: see `directory` |
 //! | `index/FOLDER/…` | the backups of one volume: see `series` |
 //! | `data/FOLDER/NUMBER/HASH` | what the backup with this number has added: see `segment` |
 //! | `data/FOLDER/NUMBER/segment-N` | says that a running backup has sent this segment |
@@ -150,6 +151,11 @@ impl Store {
         if self.settings.is_folder() { self.check_label().await } else { Ok(()) }
     }
 
+    /// In an encrypted store, it says nothing about the content.
+    pub(crate) fn hash(&self, content: &[u8]) -> [u8; 32] {
+        self.codec.hash(content)
+    }
+
     /// Names and encodes an object that never changes.
     pub(crate) async fn prepare(
         &self,
@@ -183,7 +189,18 @@ impl Store {
 
     /// The same, for a folder whose last objects begin with `last`.
     pub(crate) async fn list_up_to(&self, last: &str) -> Result<Vec<String>> {
-        let names = self.list(parent(last)).await?;
+        self.if_complete(self.list(parent(last)).await?, last)
+    }
+
+    /// Like [`list_up_to`](Self::list_up_to), for the [entries](Backend::entries) of that folder.
+    pub(crate) async fn entries_up_to(&self, last: &str) -> Result<Vec<String>> {
+        self.if_complete(
+            self.backend.entries(parent(last)).await.map_err(self.failed("list"))?,
+            last,
+        )
+    }
+
+    fn if_complete(&self, names: Vec<String>, last: &str) -> Result<Vec<String>> {
         match names.iter().any(|name| name.starts_with(last)) {
             true => Ok(names),
             false => Err(Error::IncompleteList { url: self.settings.url.clone() }),

@@ -2,7 +2,7 @@
 //! the manifests and deletes what has expired. The snapshots stay as the base of the next backup.
 
 use torus_blockstore::Size;
-use torus_metadata_core::{SnapshotOwner, Volume};
+use torus_metadata_core::{FeatureLevel, Queries, SnapshotOwner, Volume};
 use torus_upkeep::VolumeHost;
 use torus_volume::PAGE;
 
@@ -275,8 +275,15 @@ impl Backup<'_> {
                 && plan.store.as_ref().is_none_or(|it| it == task.store())
         };
         let description = Description { size, ..Description::of(volume.clone()) };
-        // Without them, questions about other volumes only take longer. The next backup tries again.
-        let series_names = folder.volume_names(&description.name).await.ok().flatten();
+        let series_names = match folder.volume_names(&description.name).await {
+            // The folder may have lost its state, which only the end of this backup writes again.
+            Err(Error::IncompleteList { .. }) => None,
+            names => names?,
+        };
+        // An older daemon would add a manifest with another name, and leave the filter as it is.
+        if task.agent.tables.0.level().await? >= FeatureLevel::DIRECTORY {
+            self.store.announce(folder.name, series_names.as_ref()).await?;
+        }
         Ok(Manifest {
             cluster: task.agent.global.cluster,
             folder: folder.name.to_owned(),

@@ -132,10 +132,14 @@ async fn a_name_is_found_without_reading_the_series_that_never_had_it() {
         folder.begin(manifest.number, None).await.unwrap();
         if name != "d" {
             manifest.series_names = folder.volume_names(&manifest.volume.name).await.unwrap();
+            store.announce(&name, manifest.series_names.as_ref()).await.unwrap();
         }
         folder.end(&manifest).await.unwrap();
     }
     store.write(&store.folder("b").manifest_name(3), "?".into()).await.unwrap();
+    let folders = store.folders_for(&["x"].into(), &["a", "gone"].into()).await.unwrap();
+    assert_eq!(Vec::from_iter(folders), ["a", "c", "d"]);
+    store.delete([store.folder("c").index("state")]).await.unwrap();
     let choose = async |name: &str| {
         let choice =
             crate::Choice { store: String::new(), names: vec![name.to_owned()], origin: None };

@@ -1,5 +1,6 @@
 //! What each kind of store can do.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -30,6 +31,10 @@ pub trait Backend {
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause>;
     /// Includes half-written objects, so that they can be removed.
     async fn names(&self, folder: &str) -> Result<Vec<String>, Cause>;
+    /// The objects directly in a folder, and its folders with a slash at the end.
+    async fn entries(&self, folder: &str) -> Result<Vec<String>, Cause> {
+        Ok(entries_of(folder, self.names(folder).await?))
+    }
     /// A power cut may undo it until [`commit_removals`](Self::commit_removals) has returned.
     async fn remove(&self, name: &str) -> Result<(), Cause>;
     /// Makes the removals from a folder durable, and removes the folder if it is empty. Object stores need neither.
@@ -64,12 +69,28 @@ impl<T: ObjectStore> Backend for T {
             .await?)
     }
 
+    async fn entries(&self, folder: &str) -> Result<Vec<String>, Cause> {
+        let found = self.list_with_delimiter(Some(&Path::parse(folder)?)).await?;
+        let folders = found.common_prefixes.iter().map(|folder| format!("{folder}/"));
+        Ok(found.objects.into_iter().map(|it| it.location.into()).chain(folders).collect())
+    }
+
     async fn remove(&self, name: &str) -> Result<(), Cause> {
         match self.delete(&Path::parse(name)?).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             deleted => Ok(deleted?),
         }
     }
+}
+
+/// The [entries](Backend::entries) of a folder with these objects below it.
+pub(super) fn entries_of(folder: &str, mut names: Vec<String>) -> Vec<String> {
+    for name in &mut names {
+        if let Some((end, _)) = name.match_indices('/').find(|(at, _)| *at > folder.len()) {
+            name.truncate(end + 1);
+        }
+    }
+    Vec::from_iter(BTreeSet::from_iter(names))
 }
 
 /// Without a version, it reads the newest.

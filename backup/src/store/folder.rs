@@ -63,13 +63,16 @@ fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn list(root: &Path, folder: &Path) -> io::Result<Vec<String>> {
+/// The files up to a depth, and the folders at that depth with a slash at the end.
+fn list(root: &Path, folder: &Path, depth: usize) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
-    for entry in WalkDir::new(folder).min_depth(1).follow_links(true) {
-        let entry = unless_gone(entry.map_err(io::Error::from))?;
-        if let Some(file) = entry.filter(|entry| entry.file_type().is_file()) {
-            let name = file.path().strip_prefix(root).map_err(io::Error::other)?;
-            names.push(name.to_string_lossy().into_owned());
+    for entry in WalkDir::new(folder).min_depth(1).max_depth(depth).follow_links(true) {
+        let Some(entry) = unless_gone(entry.map_err(io::Error::from))? else { continue };
+        let name = entry.path().strip_prefix(root).map_err(io::Error::other)?.to_string_lossy();
+        if entry.file_type().is_file() {
+            names.push(name.into_owned());
+        } else if entry.file_type().is_dir() && entry.depth() == depth {
+            names.push(format!("{name}/"));
         }
     }
     Ok(names)
@@ -136,7 +139,11 @@ impl Backend for Folder {
     }
 
     async fn names(&self, folder: &str) -> Result<Vec<String>, Cause> {
-        self.with_path(folder, list).await
+        self.with_path(folder, |root, folder| list(root, folder, usize::MAX)).await
+    }
+
+    async fn entries(&self, folder: &str) -> Result<Vec<String>, Cause> {
+        self.with_path(folder, |root, folder| list(root, folder, 1)).await
     }
 
     async fn remove(&self, name: &str) -> Result<(), Cause> {

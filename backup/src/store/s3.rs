@@ -18,7 +18,7 @@ use tokio::sync::OnceCell;
 
 use self::api::Api;
 use self::errors::Connector;
-use super::backend::{Backend, REQUEST_TIMEOUT, plain_url, read_version};
+use super::backend::{Backend, REQUEST_TIMEOUT, entries_of, plain_url, read_version};
 use crate::StoreSettings;
 use crate::error::Cause;
 
@@ -152,6 +152,13 @@ impl Backend for S3 {
             Some(ms) => {
                 Ok(self.api.versions_at(&format!("{folder}/"), ms).await?.into_keys().collect())
             }
+        }
+    }
+
+    async fn entries(&self, folder: &str) -> Result<Vec<String>, Cause> {
+        match self.as_of_ms {
+            None => self.objects.entries(folder).await,
+            Some(_) => Ok(entries_of(folder, self.names(folder).await?)),
         }
     }
 

@@ -183,19 +183,29 @@ impl Backend for Sftp {
     async fn names(&self, folder: &str) -> Result<Vec<String>, Cause> {
         let (mut names, mut folders) = (Vec::new(), vec![folder.to_owned()]);
         while let Some(folder) = folders.pop() {
-            let opened = self.session().opendir(self.path(&folder)?).await;
-            let Some(opened) = unless(StatusCode::NoSuchFile, opened)? else { continue };
-            let opened = self.opened(opened.handle);
-            while let Some(some) =
-                unless(StatusCode::Eof, self.session().readdir(&opened.handle).await)?
-            {
-                for file in some.files.iter().filter(|it| !it.filename.starts_with('.')) {
-                    let list = if file.attrs.is_dir() { &mut folders } else { &mut names };
-                    list.push(format!("{folder}/{}", file.filename));
+            for name in self.entries(&folder).await? {
+                match name.strip_suffix('/') {
+                    Some(folder) => folders.push(folder.to_owned()),
+                    None => names.push(name),
                 }
             }
         }
         Ok(names)
+    }
+
+    async fn entries(&self, folder: &str) -> Result<Vec<String>, Cause> {
+        let opened = self.session().opendir(self.path(folder)?).await;
+        let Some(opened) = unless(StatusCode::NoSuchFile, opened)? else { return Ok(Vec::new()) };
+        let (opened, mut entries) = (self.opened(opened.handle), Vec::new());
+        while let Some(some) =
+            unless(StatusCode::Eof, self.session().readdir(&opened.handle).await)?
+        {
+            for file in some.files.iter().filter(|it| !it.filename.starts_with('.')) {
+                let end = if file.attrs.is_dir() { "/" } else { "" };
+                entries.push(format!("{folder}/{}{end}", file.filename));
+            }
+        }
+        Ok(entries)
     }
 
     async fn remove(&self, name: &str) -> Result<(), Cause> {

@@ -13,8 +13,8 @@ from hosts import NAS
 from trial import Trial
 from waiting import wait_until
 
-# All that a store without backups needs.
-RECORDS = {"torus-store", "torus-store-copy", "state"}
+# How the names begin that a store without backups has.
+RECORDS = ("torus-store", "state", "names-")
 
 
 def run(trial: Trial) -> None:
@@ -46,7 +46,8 @@ def run(trial: Trial) -> None:
     cluster.must("backup", "prune")
     hosts.cut(hosts.all)
     hosts.boot([NAS])
-    if files := [name for _, _, names in os.walk(hosts.path(NAS)) for name in names if name not in RECORDS]:
+    left = [name for _, _, names in os.walk(hosts.path(NAS)) for name in names]
+    if files := [name for name in left if "#" in name or not name.startswith(RECORDS)]:
         raise Violation(f"a prune has left {files}")
 
 
