@@ -1,10 +1,12 @@
 //! Moves blocks to the peers that the ring determines, and repairs missing and corrupt copies.
 //!
-//! Every daemon is responsible for the blocks in its own store. `driver` starts a pass when
-//! something has changed. `pass` asks the other peers for the states of their copies, where
+//! Every daemon is responsible for the blocks in its own store. `driver` starts a pass after
+//! the `changes` that matter. `pass` asks the other peers for the states of their copies, where
 //! `comparison` finds that they differ. `plan` decides what to do with each block. `coding` does both
-//! for blocks in pieces. `tally` counts what they find. `deletions` frees the space of deleted volumes.
+//! for blocks in pieces. `tally` counts what they find, and `revision` keeps that current when peers stop and return.
+//! `deletions` frees the space of deleted volumes.
 
+mod changes;
 mod coding;
 mod comparison;
 mod context;
@@ -13,9 +15,11 @@ mod driver;
 mod drop;
 mod pass;
 mod plan;
+mod prospect;
 mod push;
 mod redundancy;
 mod repair;
+mod revision;
 mod scrub;
 mod tally;
 mod targets;

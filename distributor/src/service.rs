@@ -25,6 +25,7 @@ mod deleted;
 mod digests;
 mod disk_times;
 mod failure;
+pub(crate) mod forecast;
 mod growth;
 pub(crate) mod listing;
 mod pieces;

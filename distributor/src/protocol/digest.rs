@@ -26,6 +26,9 @@ pub struct NameRange {
 }
 
 /// Asks for a digest of each range: of the sealed copies that the receiver has, and that `ring` places on `peer`.
+///
+/// A range that ends with a piece asks about pieces instead: about those that the receiver has in their places, of blocks
+/// that also have a place on `peer`. Each is hashed under the name of its block's first piece.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DigestQuery {
     pub peer: PeerId,

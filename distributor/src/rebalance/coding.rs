@@ -18,6 +18,7 @@ use torus_blockstore::{BlockRef, PeerId};
 use self::plan::{PartPlan, Site, Sites, StewardJob, plan};
 use super::pass::{MAX_PUSHES, Pass};
 use super::plan::{LocalCopy, RemoteCopy};
+use super::prospect::Prospect;
 use super::push::paced;
 use super::redundancy::Copies;
 use super::tally::{Finding, Round};
@@ -73,16 +74,12 @@ impl Pass<'_> {
         if coded.is_empty() {
             return checked;
         }
-        for (name, copies) in self.take_complete(&mut coded).await {
-            checked.findings.push(Finding { is_right: true, ..Finding::idle(name, copies, 0) });
-        }
-        let block_size = self.context.service.store().geometry().block_size;
+        checked.findings = self.take_complete(&mut coded).await;
         for (part, plan) in self.plan_coded(coded, &mut checked).await {
-            let piece_size =
-                part.goal.as_ref().and_then(|goal| Some(goal.code?.piece_size(block_size)));
-            let size = piece_size.or(part.state.seal().map(|seal| seal.length)).unwrap_or(0);
+            let size = self.size_of(&part);
             match plan {
                 PartPlan::AsCopy => checked.copies.push(part),
+                PartPlan::Right(copies) => checked.findings.push(self.right(&part, copies)),
                 PartPlan::Wait { copies, is_pending } => {
                     let idle = Finding::idle(part.name, copies, size);
                     checked.findings.push(Finding { is_pending, ..idle });
@@ -103,12 +100,39 @@ impl Pass<'_> {
         checked
     }
 
+    /// The bytes in each part that its block should have.
+    fn size_of(&self, part: &Local) -> u32 {
+        let block_size = self.context.service.store().geometry().block_size;
+        let piece_size =
+            part.goal.as_ref().and_then(|goal| Some(goal.code?.piece_size(block_size)));
+        piece_size.or(part.state.seal().map(|seal| seal.length)).unwrap_or(0)
+    }
+
+    /// The finding for a piece whose block has all pieces in their places, as far as those are up.
+    fn right(&self, piece: &Local, copies: Copies) -> Finding {
+        let prospect = piece.goal.as_ref().and_then(|goal| {
+            let places = Vec::from_iter(goal.places.iter().map(|(_, peer)| *peer));
+            let hosts = self.ring.domains().hosts(&places);
+            Prospect::of_piece(
+                self.context.this_peer,
+                goal.code.zip(piece.state.seal())?,
+                &places,
+                hosts,
+            )
+        });
+        Finding {
+            is_right: true,
+            prospect,
+            ..Finding::idle(piece.name, copies, self.size_of(piece))
+        }
+    }
+
     fn is_up(&self, peer: PeerId) -> bool {
         peer == self.context.this_peer || self.context.peers.is_up(peer)
     }
 
     /// Extracts the pieces of blocks with all pieces in place, which is nearly all. Asks only the expected peers.
-    async fn take_complete(&self, coded: &mut Vec<Local>) -> Vec<(BlockRef, Copies)> {
+    async fn take_complete(&self, coded: &mut Vec<Local>) -> Vec<Finding> {
         let this_peer = self.context.this_peer;
         let mut questions: BTreeMap<PeerId, Vec<BlockRef>> = BTreeMap::new();
         for goal in coded.iter().filter_map(|local| local.goal_with_place(this_peer)) {
@@ -125,7 +149,7 @@ impl Pass<'_> {
                     || states.get(name).and_then(|states| states.get(peer)) == Some(&sealed)
             };
             let piece = local.name.piece().filter(|_| goal.places.iter().all(is_there))?;
-            Some((local.name, Copies::of_complete(piece.code(), piece.index() == 0)))
+            Some(self.right(local, Copies::of_complete(piece.code(), piece.index() == 0)))
         };
         let mut complete = Vec::new();
         coded.retain(|local| count(local).map(|counted| complete.push(counted)).is_none());
@@ -137,7 +161,7 @@ impl Pass<'_> {
     async fn plan_coded(&self, coded: Vec<Local>, checked: &mut Checked) -> Vec<(Local, PartPlan)> {
         let mut planned = self.look(coded, checked).await;
         let seems_degraded = |(_, plan): &mut (Local, PartPlan)| match plan {
-            PartPlan::Wait { copies, .. } | PartPlan::Work(copies, _) => {
+            PartPlan::Right(copies) | PartPlan::Wait { copies, .. } | PartPlan::Work(copies, _) => {
                 self.round() == Round::Count && copies.is_counted && copies.live < copies.wanted
             }
             PartPlan::AsCopy => false,

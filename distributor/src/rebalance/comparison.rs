@@ -20,6 +20,8 @@ use crate::{Digest, DigestQuery, NameRange, PeerError, Refusal, Request, Respons
 const COPIES_MIN: usize = 32;
 /// A range that differs is divided into this many.
 const FAN_OUT: usize = 8;
+/// How often a peer is asked that answers with some digests only. Each time, it keeps the work for 512 more spans.
+const ROUNDS_MAX: usize = 256;
 /// How long a peer that has just started may take to learn the ring.
 const RING_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -66,7 +68,7 @@ impl Comparison {
             let expected = self.expected.get(&peer).map(Vec::as_slice).unwrap_or_default();
             let ask =
                 |ranges| ask(context, peer, DigestQuery { peer: context.this_peer, ring, ranges });
-            Some((peer, equal_ranges(expected, range, ask).await?))
+            Some((peer, equal_ranges(expected, range, 2 * COPIES_MIN, ask).await?))
         };
         let agreed: BTreeMap<_, _> =
             join_all(peers.iter().map(compare)).await.into_iter().flatten().collect();
@@ -77,14 +79,36 @@ impl Comparison {
 
 impl Agreement {
     pub(super) fn covers(&self, peer: PeerId, block: BlockRef) -> bool {
-        self.0.get(&peer).is_some_and(|ranges| {
-            let at = ranges.partition_point(|range| range.last < block);
-            ranges.get(at).is_some_and(|range| range.contains(block))
-        })
+        self.0.get(&peer).is_some_and(|ranges| covers(ranges, block))
     }
 }
 
-async fn ask(context: &Context, peer: PeerId, query: DigestQuery) -> Option<Vec<Digest>> {
+/// `ranges` must be in order.
+pub(super) fn covers(ranges: &[NameRange], name: BlockRef) -> bool {
+    ranges
+        .get(ranges.partition_point(|range| range.last < name))
+        .is_some_and(|it| it.contains(name))
+}
+
+/// `None` unless the peer gives a digest for each range.
+pub(super) async fn ask(
+    context: &Context,
+    peer: PeerId,
+    mut query: DigestQuery,
+) -> Option<Vec<Digest>> {
+    let mut digests = Vec::new();
+    for _ in 0..ROUNDS_MAX {
+        let first = ask_once(context, peer, &query).await?;
+        query.ranges = query.ranges.get(first.len()..)?.to_vec();
+        digests.extend(first);
+        if query.ranges.is_empty() {
+            return Some(digests);
+        }
+    }
+    None
+}
+
+async fn ask_once(context: &Context, peer: PeerId, query: &DigestQuery) -> Option<Vec<Digest>> {
     // The compiler cannot prove that the future of `poll_until` is `Send`.
     let end = Instant::now() + RING_TIMEOUT;
     loop {
@@ -99,9 +123,12 @@ async fn ask(context: &Context, peer: PeerId, query: DigestQuery) -> Option<Vec<
 }
 
 /// The parts of `whole` in which a peer has exactly the `expected` copies. `None` if it does not answer.
-async fn equal_ranges<F: Future<Output = Option<Vec<Digest>>>>(
+///
+/// A part with no more than `finest` of the expected digests is not divided.
+pub(super) async fn equal_ranges<F: Future<Output = Option<Vec<Digest>>>>(
     expected: &[(BlockRef, Digest)],
     whole: NameRange,
+    finest: usize,
     ask: impl Fn(Vec<NameRange>) -> F,
 ) -> Option<Vec<NameRange>> {
     let (mut equal, mut open) = (Vec::new(), vec![whole]);
@@ -115,7 +142,7 @@ async fn equal_ranges<F: Future<Output = Option<Vec<Digest>>>>(
             let is_close = digest.copies.abs_diff(found.copies) < digest.copies / 16;
             if digest == found {
                 equal.push(range);
-            } else if is_close && copies.len() > 2 * COPIES_MIN {
+            } else if is_close && copies.len() > finest {
                 open.extend(divide(range, copies));
             }
         }
@@ -126,12 +153,13 @@ async fn equal_ranges<F: Future<Output = Option<Vec<Digest>>>>(
 
 /// Divides a range into parts with equal numbers of copies.
 fn divide(range: NameRange, copies: &[(BlockRef, Digest)]) -> impl Iterator<Item = NameRange> {
+    let parts = FAN_OUT.min(copies.len());
     let border = move |part: usize| match part {
         0 => range.after,
-        FAN_OUT => range.last,
-        _ => copies[part * copies.len() / FAN_OUT - 1].0,
+        _ if part == parts => range.last,
+        _ => copies[part * copies.len() / parts - 1].0,
     };
-    (0..FAN_OUT).map(move |part| NameRange { after: border(part), last: border(part + 1) })
+    (0..parts).map(move |part| NameRange { after: border(part), last: border(part + 1) })
 }
 
 #[cfg(test)]
@@ -161,7 +189,8 @@ mod tests {
             std::future::ready(Some(ranges.iter().map(digest).collect()))
         };
         let whole = NameRange { after: block(0), last: block(END) };
-        let equal = equal_ranges(&expected, whole, ask).now_or_never().flatten().unwrap();
+        let equal =
+            equal_ranges(&expected, whole, 2 * COPIES_MIN, ask).now_or_never().flatten().unwrap();
         let agreement = Agreement([(peer(1), equal)].into());
         ((1..=END).filter(|it| !agreement.covers(peer(1), block(*it))).collect(), asked.get())
     }

@@ -1,36 +1,31 @@
 //! Starts passes over the local blocks: when the ring, a volume or a peer has changed, and when blocks have.
 //!
-//! A pass looks at all blocks after a change of the ring or of a peer, and every few minutes; less often in a large store.
-//! The others look only at what the [survey](crate::service::survey) does not know.
-//!
-//! Scripts stop the next host when all peers say that no block is unchecked and none lacks a copy. So a count holds
-//! only while [`Changes::confirm_count`] finds that nothing has changed since it began. Only that function reports the
-//! blocks as checked, and for which revision. When it returns, they are unchecked again, and a pass follows.
+//! A pass looks at all blocks after a change of the ring, and every few minutes; less often in a large store. The others
+//! look only at what the [survey](crate::service::survey) does not know. A change of the peers [revises](super::revision) it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use torus_base::{Backoff, Pace, Pacer, Run, Worker, WorkerError, Workers};
-use torus_blockstore::{BlockRef, PeerId, VolumeId};
-use torus_metadata_core::{
-    Known, Mark, MetadataService, Presence, Revision, RingVersion, SessionId, View, Volume,
-};
+use torus_blockstore::{PeerId, VolumeId};
+use torus_metadata_core::{Known, MetadataService, View};
 
+use super::changes::Changes;
 use super::context::{Context, StoreWork};
 use super::deletions::Deletions;
 use super::pass::Pass;
 use super::repair::repair;
+use super::revision::{prepare, revise};
 use super::scrub::Scrubber;
 use super::tally::Outcome;
-use super::windows::other_placements;
 use crate::rings::Rings;
 use crate::service::StoreService;
 use crate::service::survey::Survey;
-use crate::{HealthMap, PeerServer, Peers, Usage};
+use crate::{PeerServer, Peers, Usage};
 
 /// The longest time between two passes of a small store.
 const PERIOD: Duration = Duration::from_secs(300);
@@ -135,7 +130,7 @@ fn context(
     work: StoreWork,
 ) -> Context {
     let rings = Arc::new(Rings::new(view.clone()));
-    service.digests.follow(&rings);
+    service.digests.follow(this_peer, &rings);
     let [pacer, cooling_pacer] = [PACE, COOLING_PACE].map(|pace| Arc::new(Pacer::new(pace)));
     Context {
         this_peer,
@@ -195,10 +190,11 @@ struct Passes {
     backoff: Backoff,
     /// The inventory of the store when the last pass began.
     blocks: (u64, u64),
-    /// See [`tight`].
-    tight: Vec<(PeerId, [bool; 3])>,
+    tight: Tight,
     /// When the survey is too old. Only a look at all blocks shows that other peers still have their copies.
     survey_ends: Instant,
+    /// Whether the digests were [prepared](prepare) since they were last cleared.
+    has_digests: bool,
     /// The outcome of the last pass, until the wait after it begins.
     last: Option<Outcome>,
 }
@@ -214,10 +210,28 @@ impl Passes {
             changes,
             backoff: RETRY,
             blocks,
-            tight: Vec::new(),
+            tight: Tight::new(),
             survey_ends,
+            has_digests: false,
             last: None,
         }
+    }
+
+    fn forget(&self, volumes: &BTreeSet<VolumeId>) {
+        self.context.service.survey.lock().forget_volumes(volumes);
+        self.context.service.digests.forget_volumes(volumes);
+    }
+
+    async fn revise(&mut self, changed: &BTreeSet<PeerId>) {
+        self.hold();
+        // Unless this gets to its end, the next pass looks at all blocks.
+        let survey_ends = std::mem::replace(&mut self.survey_ends, Instant::now());
+        let Some(ring) = self.context.rings.current() else {
+            return *self.context.service.survey.lock() = Survey::default();
+        };
+        revise(&self.context, &ring, &self.changes.up(), changed).await;
+        self.forget(&self.changes.moved());
+        self.survey_ends = survey_ends;
     }
 }
 
@@ -288,24 +302,30 @@ impl Worker for Passes {
             self.hold();
             self.context.view.catch_up().await?;
         }
-        let (moved, has_same_peers) = self.changes.record();
-        let service = &self.context.service;
+        let news = self.changes.record(self.context.this_peer);
+        let service = Arc::clone(&self.context.service);
         service.retry_repairs();
         service.record_usage();
         let began = Instant::now();
         self.blocks = service.inventory();
-        let has_same_room = std::mem::replace(&mut self.tight, tight(&self.context)) == self.tight;
+        let tight = tight(&self.context, &self.tight);
+        let has_same_room = std::mem::replace(&mut self.tight, tight) == self.tight;
         let is_due = self.survey_ends <= began || run.is_requested();
-        let is_whole = is_due || !has_same_peers || !has_same_room;
-        match is_whole {
-            true => *service.survey.lock() = Survey::default(),
-            false => service.survey.lock().forget_volumes(&moved),
-        }
-        match is_due {
-            true => service.digests.clear(),
-            false => service.digests.forget_volumes(&moved),
+        let is_whole = is_due || news.has_new_ring || !has_same_room;
+        if is_whole {
+            *service.survey.lock() = Survey::default();
+            service.digests.clear();
+            self.has_digests = false;
+        } else {
+            self.forget(&news.volumes);
+            if let Some(peers) = &news.peers {
+                self.revise(peers).await;
+            }
         }
         let outcome = Pass::run(&self.context, run).await;
+        if !outcome.is_unfinished() && !std::mem::replace(&mut self.has_digests, true) {
+            prepare(&self.context).await;
+        }
         tracing::debug!(?outcome, is_whole, elapsed = ?began.elapsed(), "finished a pass");
         if is_whole {
             let pause = work(&outcome, self.blocks.0) * ROUTINE_SHARE;
@@ -331,10 +351,14 @@ impl Worker for Passes {
 }
 
 /// The peers that are short of space, and how much so. Some blocks stay where they are because of that.
-fn tight(context: &Context) -> Vec<(PeerId, [bool; 3])> {
+type Tight = BTreeMap<PeerId, [bool; 3]>;
+
+/// A peer that is down stays as it was `before`.
+fn tight(context: &Context, before: &Tight) -> Tight {
     let peers = context.others().into_iter().chain([context.this_peer]);
-    let levels = |it: Usage| [it.is_nearly_full(), it.is_full(), it.is_exhausted()];
-    let all = peers.filter_map(|peer| Some((peer, levels(context.usage_for_pieces(peer)?))));
+    let of_usage = |it: Usage| [it.is_nearly_full(), it.is_full(), it.is_exhausted()];
+    let levels = |peer| context.usage_for_pieces(peer).map(of_usage).or(before.get(&peer).copied());
+    let all = peers.filter_map(|peer| Some((peer, levels(peer)?)));
     all.filter(|(_, levels)| levels.contains(&true)).collect()
 }
 
@@ -355,189 +379,5 @@ fn recount_delay(last: &Outcome, work: Duration, backoff: Duration) -> Duration 
         (work * SHARE_WITH_GAPS).max(MIN_RECOUNT)
     } else {
         (work * ROUTINE_SHARE).min(ROUTINE_MAX)
-    }
-}
-
-/// Watches for changes that require a new pass.
-struct Changes {
-    view: View,
-    health: watch::Receiver<HealthMap>,
-    last_inputs: Inputs,
-    last_health: HealthMap,
-}
-
-/// What a pass depends on.
-#[derive(Default)]
-struct Inputs {
-    places: Places,
-    /// The cold mark of each volume. A new mark loses no copy, so it does not invalidate a count.
-    marks: Vec<(VolumeId, Mark)>,
-    settings: BTreeMap<VolumeId, Settings>,
-    volumes: Option<Revision>,
-    revision: Option<Revision>,
-}
-
-/// What the places of a volume's blocks depend on, besides the ring. Other copies, classes or homes give the ring a new version.
-#[derive(PartialEq)]
-struct Settings {
-    cold: Option<Mark>,
-    is_trashed: bool,
-    is_loading: bool,
-}
-
-impl Settings {
-    fn of(volume: &Volume) -> Self {
-        Self {
-            cold: volume.cooling.cold,
-            is_trashed: volume.trashed.is_some(),
-            is_loading: volume.is_loading(),
-        }
-    }
-}
-
-/// What decides where copies are, and where they should be.
-#[derive(Default, PartialEq)]
-struct Places {
-    ring: Option<RingVersion>,
-    /// The session of each peer that has had one. A peer that has lost it has no copies now, and one with a new session may have lost some.
-    sessions: BTreeMap<PeerId, Option<SessionId>>,
-    /// The logs that exclude a peer or use another ring. Nothing else shows their missing copies after they move on.
-    logs: Vec<BlockRef>,
-}
-
-impl Places {
-    fn of(known: &Known) -> Self {
-        let peers = known.peers.iter().flat_map(|peers| peers.values());
-        let sessions = peers.filter_map(|peer| match peer.presence {
-            Presence::Unknown => None,
-            Presence::Present(session) => Some((peer.id, Some(session))),
-            Presence::Absent { .. } => Some((peer.id, None)),
-        });
-        let ring = known.ring.as_ref().map(|ring| ring.version);
-        let logs =
-            known.all.as_ref().zip(ring).map(|(all, ring)| other_placements(all, ring).collect());
-        Self { ring, sessions: sessions.collect(), logs: logs.unwrap_or_default() }
-    }
-}
-
-fn marks(known: &Known) -> Vec<(VolumeId, Mark)> {
-    let volumes = known.all.iter().flat_map(|all| all.volumes.values());
-    volumes.filter_map(|volume| Some((volume.id, volume.cooling.cold?))).collect()
-}
-
-impl Inputs {
-    fn of(known: &Known) -> Self {
-        let volumes = known.all.iter().flat_map(|all| all.volumes.values());
-        Self {
-            places: Places::of(known),
-            marks: marks(known),
-            revision: known.revision(),
-            settings: volumes.map(|volume| (volume.id, Settings::of(volume))).collect(),
-            volumes: known.all.as_ref().map(|all| all.revision),
-        }
-    }
-}
-
-impl Changes {
-    fn new(view: View, health: watch::Receiver<HealthMap>) -> Self {
-        Self { view, health, last_inputs: Inputs::default(), last_health: HealthMap::default() }
-    }
-
-    /// Records the inputs of the next count. Returns the volumes whose settings give their blocks other places than in the
-    /// last one, and whether the ring and the peers are the same. A log that has moved matters only for new blocks.
-    fn record(&mut self) -> (BTreeSet<VolumeId>, bool) {
-        let last = std::mem::replace(&mut self.last_inputs, Inputs::of(&self.view.read()));
-        // A peer may have come and gone again, and answered in between.
-        let has_same_health = {
-            let health = self.health.borrow_and_update();
-            std::mem::replace(&mut self.last_health, Arc::clone(&health)) == *health
-                && !health.has_changed()
-        };
-        let Inputs { places, settings, .. } = &self.last_inputs;
-        let is_same = places.ring == last.places.ring && places.sessions == last.places.sessions;
-        // The last pass may have met volumes that were created after it began.
-        let changed = settings.iter().filter(|(id, new)| last.settings.get(id) != Some(new));
-        (changed.map(|(id, _)| *id).collect(), is_same && has_same_health)
-    }
-
-    /// Whether the last count holds for what is known now.
-    fn is_count_valid(&self, known: &Known) -> bool {
-        // A peer that has reconnected has another `since`, so its health differs too.
-        Places::of(known) == self.last_inputs.places && *self.health.borrow() == self.last_health
-    }
-
-    /// Reports the last count as valid until it is outdated. The count of an interrupted pass is never reported.
-    async fn confirm_count(&self, service: &StoreService, last: &Outcome) {
-        let is_outdated = |known: &Known| {
-            if !self.is_count_valid(known) {
-                return Some(());
-            }
-            if !last.is_interrupted {
-                let mut progress = service.progress();
-                progress.ring = self.last_inputs.places.ring.unwrap_or_default().0;
-                progress.unchecked_blocks = 0;
-                // A caller that waits for the blocks to be in place must also wait for the pass that a new mark starts.
-                progress.counted_revision = match marks(known) == self.last_inputs.marks {
-                    true => known.revision(),
-                    false => progress.counted_revision.max(self.last_inputs.revision),
-                };
-            }
-            None
-        };
-        let mut health = self.health.clone();
-        tokio::select! {
-            biased;
-            () = self.view.wait_for(is_outdated) => {}
-            _ = health.wait_for(|health| *health != self.last_health) => {}
-        }
-        service.progress().unchecked_blocks = service.store().stored_blocks();
-    }
-
-    /// Waits for a change of the volumes that gives a pass something to do.
-    async fn wait_for_volumes(&self, last: &Outcome) {
-        let changed = |known: &Known| {
-            let all = known.all.as_ref();
-            let has_changed = all.map(|all| all.revision) != self.last_inputs.volumes;
-            let has_cooled = || marks(known) != self.last_inputs.marks;
-            (has_changed && (last.waits_for_volumes() || has_cooled())).then_some(())
-        };
-        self.view.wait_for(changed).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use torus_metadata::TempService;
-    use torus_metadata_core::Scope;
-
-    use super::*;
-    use crate::Health;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_peer_that_reconnected_or_went_down_outdates_the_count() {
-        let peer = PeerId::decode([1; 16]);
-        let (health, receiver) = watch::channel(HealthMap::default());
-        let view = View::new(Arc::new(TempService::new()), Scope::InUse);
-        let mut changes = Changes::new(view, receiver);
-        let set = |found| {
-            health.send_replace(Arc::new([(peer, found)].into()));
-        };
-        let is_valid = |changes: &Changes| changes.is_count_valid(&changes.view.read());
-        set(Health::Up { since: Instant::now() });
-        changes.record();
-        assert!(is_valid(&changes));
-        tokio::time::advance(Duration::from_millis(50)).await;
-        // The outage is over before the health is checked again.
-        set(Health::Down);
-        set(Health::Up { since: Instant::now() });
-        assert!(!is_valid(&changes));
-        changes.record();
-        set(Health::Down);
-        assert!(!is_valid(&changes));
-        assert!(!changes.record().1);
-        assert_eq!(changes.record(), (BTreeSet::new(), true));
-        set(Health::Up { since: Instant::now() });
-        set(Health::Down);
-        assert!(!changes.record().1, "the peer may have answered meanwhile");
     }
 }

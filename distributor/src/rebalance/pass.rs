@@ -20,6 +20,7 @@ use torus_metadata_core::FeatureLevel;
 use super::comparison::{Agreement, Comparison};
 use super::context::Context;
 use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
+use super::prospect::Prospect;
 use super::push::{Urgency, move_one};
 use super::redundancy::Copies;
 use super::repair::settle;
@@ -116,8 +117,12 @@ impl<'a> Pass<'a> {
             // A digest covers all blocks of a range, so no known ones may lie between the names.
             let mut can_compare = false;
             while let Some(span) = next.take_if(|it| {
-                let is_compared = can_compare && it.value.is_all_doubtful();
-                let limit = if is_compared { MAX_COMPARED } else { SPAN };
+                let limit = match (can_compare, it.value.is_all_doubtful()) {
+                    (true, true) => MAX_COMPARED,
+                    // Longer runs are not given up for a few more names.
+                    (true, false) => SPAN / 2,
+                    (false, _) => SPAN,
+                };
                 names.is_empty() || names.len() + it.value.doubtful.len() <= limit
             }) {
                 consume_budget().await;
@@ -289,9 +294,16 @@ impl<'a> Pass<'a> {
         let is_down = |peer: &PeerId| {
             replies.get(peer) == Some(&RemoteCopy::Unknown) && !self.counted.contains(peer)
         };
+        let has_substitute = copies.live + copies.missing > copies.wanted;
+        let is_foreseeable = targets.is_plain && !has_substitute && self.round() == Round::Count;
+        let prospect = is_foreseeable.then(|| {
+            let hosts = self.ring.domains().hosts(&targets.peers);
+            Prospect::of_copy(this_peer, &targets.peers, hosts, &self.elsewhere)
+        });
         let finding = Finding {
             is_right: plan.local == LocalCopy::Keep
                 && targets.peers.iter().all(|peer| has_copy(*peer) || is_down(peer)),
+            prospect,
             has_gaps,
             moves: plan.steps.len(),
             local: plan.local,

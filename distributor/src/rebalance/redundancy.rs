@@ -13,6 +13,7 @@ use torus_blockstore::{ErasureCode, PeerId, Seal};
 use super::plan::RemoteCopy;
 use super::targets::Targets;
 use crate::Redundancy;
+use crate::service::forecast::Count;
 
 /// The copies of one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +69,13 @@ impl Copies {
         Self { live, wanted: live, missing: 0, is_counted, is_on_one_host: false, is_coded: true }
     }
 
+    /// The count of this one block, whose copies or pieces have `size` bytes.
+    pub(super) fn count(&self, size: u32) -> Count {
+        let mut redundancy = Redundancy::default();
+        redundancy.add(self, size);
+        Count { redundancy, on_one_host: u64::from(self.is_counted && self.is_on_one_host) }
+    }
+
     /// The number of failures that would lose the block. Blocks with the lowest margin are copied first.
     pub(crate) fn margin(&self) -> usize {
         if self.is_on_one_host { 1 } else { self.live }
@@ -118,15 +126,28 @@ fn column(copies: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::{Just, Strategy};
+    use proptest::sample::subsequence;
+
+    use super::*;
+    use crate::rebalance::prospect::Prospect;
+    use crate::service::forecast::Forecast;
 
     fn peer(number: u128) -> PeerId {
         PeerId::decode(number.to_be_bytes())
     }
 
     fn placed_on(peers: Vec<PeerId>) -> Targets {
-        Targets { peers, is_kept: false, is_short: false, cold: None, is_being_written: false }
+        Targets {
+            peers,
+            is_kept: false,
+            is_short: false,
+            cold: None,
+            is_being_written: false,
+            is_plain: true,
+        }
     }
 
     /// Counts a block of 5 bytes on peer 2. `targets` are the peers that should have it, `holders`
@@ -221,6 +242,29 @@ mod tests {
         assert_eq!(margin(&[1, 4, 5], &[2, 4], &[4, 5]), (false, 3));
         assert_eq!(margin(&[1, 2, 3], &[2, 3], &[]), (false, 3), "there is no other host");
         assert_eq!(margin(&[1], &[], &[4, 5]), (false, 1), "one copy was asked for");
+    }
+
+    proptest::proptest! {
+        /// Peer 1 counts. Each host has two peers.
+        #[test]
+        fn a_forecast_is_what_a_new_count_finds(
+            blocks in vec(subsequence(Vec::from_iter(2..8_u128), 0..4).prop_flat_map(|others| Just([vec![1], others].concat()).prop_shuffle()), 1..6),
+            down in btree_set((2..8_u128).prop_map(peer), 0..3),
+        ) {
+            let hosts = |peers: &[PeerId]| BTreeSet::from_iter(peers.iter().map(|it| it.0.as_u128().div_ceil(2))).len();
+            let (seal, elsewhere) = (Seal { length: 5, crc: 7 }, (3..8).map(peer).collect());
+            let (mut forecast, mut counted) = (Forecast::default(), Count::default());
+            for places in blocks.into_iter().map(|it| Vec::from_iter(it.into_iter().map(peer))) {
+                Prospect::of_copy(peer(1), &places, hosts(&places), &elsewhere).add_to(&mut forecast, 5);
+                let up = places.iter().filter(|it| **it != peer(1) && !down.contains(it));
+                let replies = up.map(|it| (*it, RemoteCopy::Sealed(seal))).collect();
+                counted.add(&Copies::of(peer(1), seal, &placed_on(places), &replies, &elsewhere).count(5));
+            }
+            match forecast.count(&down, |peers| hosts(peers) == 1) {
+                Some(foreseen) => proptest::prop_assert_eq!(foreseen, counted),
+                None => proptest::prop_assert!(down.len() > 1),
+            }
+        }
     }
 
     #[test]

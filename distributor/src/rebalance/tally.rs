@@ -9,10 +9,10 @@ use tokio::time::Instant;
 use torus_blockstore::BlockRef;
 
 use super::plan::LocalCopy;
+use super::prospect::Prospect;
 use super::redundancy::Copies;
-use crate::Redundancy;
 use crate::service::StoreService;
-use crate::service::survey::Count;
+use crate::service::forecast::Count;
 
 /// The result of a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub(super) enum Round {
 }
 
 /// What a planner has found out about a local copy or piece.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Finding {
     pub(super) name: BlockRef,
     pub(super) copies: Copies,
@@ -70,6 +70,8 @@ pub(super) struct Finding {
     pub(super) size: u32,
     /// Whether nothing is to be done for the block until it, its places or the peers that are up change.
     pub(super) is_right: bool,
+    /// For a block that is right. `None`: it needs another look when the peers change.
+    pub(super) prospect: Option<Prospect>,
     /// See [`Outcome::found_gaps`].
     pub(super) has_gaps: bool,
     /// Whether the next pass may find work for the block, although this one has none.
@@ -87,6 +89,7 @@ impl Finding {
             copies,
             size,
             is_right: false,
+            prospect: None,
             has_gaps: false,
             is_pending: false,
             moves: 0,
@@ -147,16 +150,15 @@ impl<'a> Tally<'a> {
         if self.round != Round::Count {
             return;
         }
-        let mut redundancy = Redundancy::default();
-        redundancy.add(copies, size);
+        let mut count = copies.count(size);
         if copies.is_counted && copies.live == 0 {
-            redundancy.unreadable_volume = Some(name.volume);
+            count.redundancy.unreadable_volume = Some(name.volume);
         }
-        let on_one_host = u64::from(copies.is_counted && copies.is_on_one_host);
-        let count = Count { redundancy, on_one_host };
         self.count.add(&count);
         if finding.is_right {
-            self.service.survey.lock().confirm(name, &count);
+            let foresee =
+                finding.prospect.as_ref().map(|it| move |all: &mut _| it.add_to(all, size));
+            self.service.survey.lock().confirm(name, &count, foresee);
         }
         self.to_move += moves as u64 + u64::from(local != LocalCopy::Keep);
         self.rounds.extend((moves > 0).then_some(Round::Copy(copies.margin())));

@@ -21,6 +21,8 @@ pub(super) struct Targets {
     pub(super) cold: Option<Layout>,
     /// See [`is_being_written`].
     pub(super) is_being_written: bool,
+    /// Whether this peer is one of `peers`, and these stay the block's places whichever peers are up or have room.
+    pub(super) is_plain: bool,
 }
 
 /// The parts that a block should have, if it has pieces or should have them.
@@ -68,7 +70,7 @@ impl Local {
         placer: &Placer,
         volume: &Volume,
         (name, state): (BlockRef, BlockState),
-        targets: Targets,
+        mut targets: Targets,
         block_size: u32,
     ) -> Self {
         let block = name.whole();
@@ -105,6 +107,8 @@ impl Local {
         let in_pieces = in_pieces
             .filter(|goal| goal.is_whole || volume.trashed.is_none() || placer.has_absentees());
         let goal = in_pieces.or_else(|| name.piece().map(|_| in_copies()));
+        // The return of a peer may allow coding a copy.
+        targets.is_plain &= goal.is_none();
         Self { name, state, targets, goal }
     }
 
@@ -159,8 +163,10 @@ impl Finder {
                 || (!is_short(cold) && places(cold).into_iter().all(&has_room))
         });
         let mut layout = cold.clone().unwrap_or_else(|| volume.young_layout(block, ring));
+        let mut is_plain = cold.is_some() == is_cold;
         // No operator can give a deleted volume another class or home, and it must not hold up a drain.
         if volume.trashed.is_some() && cold.is_none() && is_short(&layout) {
+            is_plain = false;
             layout.class = None;
             layout.home = None;
         }
@@ -168,7 +174,7 @@ impl Finder {
         // A failing disk must not fill the others. No peer counts on its copy, so it may decide that alone.
         let lacks_room = peers.iter().any(|peer| self.nearly_full.contains(peer));
         if lacks_room && ring.shunned(&layout).contains(&this_peer) {
-            peers = vec![this_peer];
+            (peers, is_plain) = (vec![this_peer], false);
         }
         let is_cold_place =
             || volume.kept_layout(block, ring).is_some_and(|it| places(&it).contains(&this_peer));
@@ -186,6 +192,7 @@ impl Finder {
             );
         }
         Targets {
+            is_plain: is_plain && peers.contains(&this_peer),
             peers,
             is_kept,
             is_short,

@@ -1,4 +1,6 @@
 //! Remembers something about each *span* of adjacent names in a store, until a block in that span changes.
+//!
+//! A span has either copies, or pieces of one volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +18,12 @@ pub(crate) struct Span<T> {
     pub(crate) first: BlockRef,
     pub(crate) last: BlockRef,
     pub(crate) value: T,
+}
+
+impl<T> Span<T> {
+    pub(crate) fn has_pieces(&self) -> bool {
+        self.first.piece().is_some()
+    }
 }
 
 impl<T> Default for Spans<T> {
@@ -40,8 +48,10 @@ impl<T: Clone> Spans<T> {
             later => later.map(|(_, span)| span.first),
         };
         let names = store.list(after, SPAN).into_iter().map(|(name, _)| name);
-        let mut names: BTreeSet<_> =
-            names.take_while(|name| end.is_none_or(|end| *name < end)).collect();
+        let sort = |name: &BlockRef| name.piece().map(|_| name.volume);
+        let belongs =
+            |name: &BlockRef| sort(name) == sort(&first) && end.is_none_or(|end| *name < end);
+        let mut names: BTreeSet<_> = names.take_while(belongs).collect();
         // It may have been deleted since.
         names.insert(first);
         let span = Span { first: *names.first()?, last: *names.last()?, value: new(names) };
@@ -60,6 +70,20 @@ impl<T: Clone> Spans<T> {
         if let Some(last) = self.around(name).map(|span| span.last) {
             self.by_last.remove(&last);
         }
+    }
+
+    /// Forgets the blocks from `first` to `last`.
+    pub(crate) fn forget_all(&mut self, first: BlockRef, last: BlockRef) {
+        while let Some((&end, _)) =
+            self.by_last.range(first..).next().filter(|it| it.1.first <= last)
+        {
+            self.by_last.remove(&end);
+        }
+    }
+
+    /// Forgets the spans for whose values `keep` returns `false`.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&mut T) -> bool) {
+        self.by_last.retain(|_, span| keep(&mut span.value));
     }
 
     /// Forgets the blocks of these volumes, which may have other places now.

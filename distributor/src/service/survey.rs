@@ -3,11 +3,12 @@
 //! Each [span](super::spans) has the sum of its blocks for which nothing is to be done, and the names of the others.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use torus_blockstore::{BlockRef, BlockStore};
+use torus_blockstore::{BlockRef, BlockStore, PeerId};
 
+use super::forecast::{Count, Forecast};
 use super::spans::{SPAN, Span, Spans};
-use crate::Redundancy;
 
 /// A span with more doubtful blocks is not kept. That limits the memory to a few bytes per block.
 const DOUBTFUL_MAX: usize = SPAN / 8;
@@ -21,20 +22,8 @@ pub(crate) struct Counted {
     pub(crate) doubtful: BTreeSet<BlockRef>,
     /// The sum of the others.
     pub(crate) count: Count,
-}
-
-/// The sum of what was found about some blocks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Count {
-    pub(crate) redundancy: Redundancy,
-    pub(crate) on_one_host: u64,
-}
-
-impl Count {
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.redundancy = self.redundancy.plus(&other.redundancy);
-        self.on_one_host += other.on_one_host;
-    }
+    /// For the same blocks. `None` if one of them needs another look when the peers change.
+    forecast: Option<Arc<Forecast>>,
 }
 
 impl Counted {
@@ -54,16 +43,38 @@ impl Survey {
             blocks: doubtful.len() as u64,
             doubtful,
             count: Count::default(),
+            forecast: Some(Arc::default()),
         })
     }
 
-    /// Records that nothing is to be done for a doubtful block.
-    pub(crate) fn confirm(&mut self, name: BlockRef, count: &Count) {
+    /// Records that nothing is to be done for a doubtful block. `foresee` adds it to the forecast of its span.
+    pub(crate) fn confirm(
+        &mut self,
+        name: BlockRef,
+        count: &Count,
+        foresee: Option<impl FnOnce(&mut Forecast)>,
+    ) {
         if let Some(span) = self.around(name)
             && span.value.doubtful.remove(&name)
         {
             span.value.count.add(count);
+            match (foresee, &mut span.value.forecast) {
+                (Some(foresee), Some(forecast)) => foresee(Arc::make_mut(forecast)),
+                (_, forecast) => *forecast = None,
+            }
         }
+    }
+
+    /// Replaces each count with the [forecast](Forecast::count) for these peers, or forgets it.
+    pub(crate) fn revise(
+        &mut self,
+        down: &BTreeSet<PeerId>,
+        are_on_one_host: impl Fn(&[PeerId]) -> bool,
+    ) {
+        self.retain(|span| {
+            let count = span.forecast.as_ref().and_then(|it| it.count(down, &are_on_one_host));
+            count.map(|count| span.count = count).is_some()
+        });
     }
 
     /// Removes the spans with these last names if too many of their blocks are still doubtful.
@@ -91,7 +102,11 @@ mod tests {
             looked_at += span.doubtful.len();
             sum += span.count.on_one_host + span.doubtful.len() as u64;
             for name in span.doubtful.into_iter().filter(|it| !wrong(it.index.0)) {
-                survey.confirm(name, &Count { on_one_host: 1, ..Count::default() });
+                survey.confirm(
+                    name,
+                    &Count { on_one_host: 1, ..Count::default() },
+                    Some(|_: &mut _| ()),
+                );
             }
             survey.trim(&[last]);
         }

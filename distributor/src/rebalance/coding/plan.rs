@@ -34,6 +34,8 @@ pub(super) struct Site {
 pub(super) enum PartPlan {
     /// The rules for copies apply.
     AsCopy,
+    /// The block has just the pieces of its goal, except on peers that are down.
+    Right(Copies),
     /// There is nothing to do now. With `is_pending`, the next pass may find work.
     Wait {
         copies: Copies,
@@ -112,6 +114,14 @@ pub(super) fn plan(own: Part, goal: &Goal, parts: &Parts, sites: &Sites) -> Part
     // The return of a peer, and a change of the ring, start a pass anyway.
     let is_pending =
         !block.needed.contains(&own) || block.lacking.iter().any(|part| block.is_up(part.peer));
+    let has_only_its_pieces = goal.is_whole
+        && goal.code.is_some()
+        && parts.silent.is_empty()
+        && block.needed.len() == goal.places.len()
+        && parts.found.iter().all(|part| block.needed.contains(part));
+    if has_only_its_pieces && !is_pending {
+        return PartPlan::Right(copies);
+    }
     PartPlan::Wait { copies, is_pending }
 }
 

@@ -2,8 +2,15 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use torus_blockstore::ErasureCode;
+use torus_metadata_core::{Coding, VolumeSetting};
+
 use super::*;
-use crate::{Digest, DigestQuery, HealthMap, NameRange, PeerFuture, Redundancy, Refusal, Usage};
+use crate::erasure::cut;
+use crate::testing::noise;
+use crate::{
+    Digest, DigestQuery, HealthMap, NameRange, PeerFuture, Redundancy, Refusal, StateQuery, Usage,
+};
 
 const BLOCKS: u64 = 3000;
 
@@ -11,16 +18,17 @@ const BLOCKS: u64 = 3000;
 struct Site {
     cluster: Cluster,
     daemons: [Option<Rebalancer>; 4],
-    asked: Arc<AtomicUsize>,
+    /// By each daemon.
+    asked: [Arc<AtomicUsize>; 4],
 }
 
-/// Counts the blocks about which peers that are up are asked.
+/// Counts the blocks about which peers are asked.
 struct Counting(TcpPeers, Arc<AtomicUsize>);
 
 impl Peers for Counting {
     fn request(&self, peer: PeerId, request: Request) -> PeerFuture {
-        if let (Request::State(query), true) = (&request, self.is_up(peer)) {
-            self.1.fetch_add(query.blocks.len(), Ordering::Relaxed);
+        if let Request::State(StateQuery { blocks, .. }) | Request::Parts(blocks) = &request {
+            self.1.fetch_add(blocks.len(), Ordering::Relaxed);
         }
         self.0.request(peer, request)
     }
@@ -43,17 +51,25 @@ impl Site {
         let cluster = Cluster::with_capacity(4, 4, 3, 10_000).await;
         cluster.create_volume(1, None).await;
         store_blocks(&cluster, BLOCKS).await;
-        let mut site = Self { cluster, daemons: Default::default(), asked: Arc::default() };
-        (0..4).for_each(|index| site.start_daemon(index));
-        site.wait_for_count([0, 0, BLOCKS, 0]).await;
+        Self::over(cluster, BLOCKS).await
+    }
+
+    /// All peers are connected before their first pass, which is the only one that looks at all blocks.
+    async fn over(cluster: Cluster, blocks: u64) -> Self {
+        let mut site = Self { cluster, daemons: Default::default(), asked: Default::default() };
+        for index in 0..4 {
+            site.start_daemon(index).await;
+        }
+        site.wait_for_count([0, 0, blocks, 0]).await;
         site
     }
 
-    fn start_daemon(&mut self, index: usize) {
+    async fn start_daemon(&mut self, index: usize) {
         let Cluster { nodes, view, metadata, .. } = &self.cluster;
         let server = &nodes[index].server;
         let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), view.peers());
-        let peers = Arc::new(Counting(peers, Arc::clone(&self.asked)));
+        eventually("the peers are up", || nodes.iter().all(|node| peers.is_up(node.peer))).await;
+        let peers = Arc::new(Counting(peers, Arc::clone(&self.asked[index])));
         self.daemons[index] =
             Some(Rebalancer::start(server, peers, metadata.clone(), view.clone()));
     }
@@ -75,31 +91,63 @@ impl Site {
         eventually("the blocks are counted", || sum().is_some_and(|it| it.blocks == blocks)).await;
     }
 
-    /// The blocks that were asked about since the last call.
+    /// The blocks that the first three daemons have asked about since the last call.
     fn asked(&self) -> usize {
-        self.asked.swap(0, Ordering::Relaxed)
+        self.asked[..3].iter().map(|asked| asked.swap(0, Ordering::Relaxed)).sum()
     }
 }
 
 #[tokio::test]
 async fn a_restart_asks_only_about_what_has_changed() {
     let mut site = Site::start().await;
-    // The first block of each comparison has no digest.
-    assert!(site.asked() < 100);
+    site.asked();
 
     let own = holders(&site.cluster, BLOCKS).into_iter().filter(|(_, it)| it.contains(&peer(4)));
     let own = Vec::from_iter(own.map(|(index, _)| index));
     site.kill_last().await;
     site.wait_for_count([0, own.len() as u64, BLOCKS - own.len() as u64, 0]).await;
-    site.asked();
+    assert_eq!(site.asked(), 0);
 
     site.cluster.nodes[3].store.delete(block(own[1000])).unwrap();
     site.cluster.nodes[3].restart().await;
-    site.start_daemon(3);
+    site.start_daemon(3).await;
     site.wait_for_count([0, 0, BLOCKS, 0]).await;
     assert!(site.cluster.nodes[3].holds(block(own[1000])));
     let asked = site.asked();
     assert!(asked < 1000, "{asked} questions, where a list of all copies has {}", 6 * BLOCKS);
+}
+
+#[tokio::test]
+async fn a_restart_asks_about_pieces_only_if_one_is_lost() {
+    const CODED: u64 = 200;
+    let (cluster, code) = (Cluster::with_capacity(4, 4, 3, 1000).await, ErasureCode::ALL[1]);
+    cluster.create_volume(1, None).await;
+    let settings = vec![VolumeSetting::ColdCode(Some(code))];
+    cluster.metadata.execute(Command::ChangeVolume { volume: volume(1), settings }).await.unwrap();
+    let (ring, content) = (cluster.ring().await, Bytes::from(noise(60_000)));
+    let pieces = cut(code, &content, BLOCK_SIZE).unwrap();
+    for block in (1..=CODED).map(block) {
+        let places = ring.piece_places(&block, &Coding { code, class: None });
+        for ((piece, place), data) in code.pieces().zip(places).zip(&pieces) {
+            let store = &cluster.node(place.unwrap()).store;
+            store.put_piece(piece.of(block), Seal::of(&content), data).unwrap();
+        }
+    }
+    let mut site = Site::over(cluster, CODED).await;
+    site.asked();
+    for is_lost in [false, true] {
+        site.kill_last().await;
+        site.wait_for_count([0, CODED, 0, 0]).await;
+        assert_eq!(site.asked(), 0);
+        let store = Arc::clone(&site.cluster.nodes[3].store);
+        if is_lost {
+            store.delete(store.list(None, 100)[99].0).unwrap();
+        }
+        site.cluster.nodes[3].restart().await;
+        site.start_daemon(3).await;
+        site.wait_for_count([0, 0, CODED, 0]).await;
+        assert_eq!((store.stored_blocks(), site.asked() > 0), (CODED, is_lost));
+    }
 }
 
 #[tokio::test]

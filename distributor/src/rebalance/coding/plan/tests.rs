@@ -4,6 +4,7 @@ use expect_test::{Expect, expect};
 use torus_blockstore::{ErasureCode, Geometry};
 
 use super::*;
+use crate::rebalance::prospect::Prospect;
 use crate::testing::{block, peer};
 
 const SEAL: Seal = Seal { length: 60_000, crc: 0 };
@@ -71,7 +72,8 @@ fn check(found: &str, wanted: &str, expected: Expect) {
     let (parts, mut lines) = (Parts { found: parts(found), ..Parts::default() }, Vec::new());
     for own in &parts.found {
         let (holder, plan) = (show(&[*own]), plan(*own, &goal, &parts, &sites));
-        if let PartPlan::Wait { copies, .. } | PartPlan::Work(copies, _) = &plan
+        if let PartPlan::Right(copies) | PartPlan::Wait { copies, .. } | PartPlan::Work(copies, _) =
+            &plan
             && copies.is_counted
         {
             lines.push(format!("{holder} counts {} of {}", copies.live, copies.wanted));
@@ -84,7 +86,7 @@ fn check(found: &str, wanted: &str, expected: Expect) {
                 job.urgency,
                 show(&job.release)
             )),
-            PartPlan::Wait { .. } => {}
+            PartPlan::Right(_) | PartPlan::Wait { .. } => {}
         }
     }
     expected.assert_eq(&lines.join("; "));
@@ -199,4 +201,53 @@ fn a_missing_piece_is_made_before_the_others_can_swap_their_places() {
         expect!["0@1 counts 2 of 3; 0@1 makes [3@4] as Normal, releases []"],
     );
     check("0# 1 2 3", "3 1 2 0", expect!["0@1 counts 3 of 3"]);
+}
+
+#[test]
+fn the_prospect_of_a_piece_is_what_the_plan_will_find() {
+    for (code, crc) in
+        ErasureCode::ALL.into_iter().flat_map(|code| (0..6).map(move |crc| (code, crc)))
+    {
+        let (seal, peers) = (Seal { crc, ..SEAL }, &[3, 1, 6, 2, 5, 4].map(peer)[..code.width()]);
+        let places =
+            code.pieces().map(|piece| piece.of(block(1))).zip(peers.iter().copied()).collect();
+        let goal = Goal {
+            code: Some(code),
+            places,
+            is_whole: true,
+            copies: 3,
+            replaces_copies: true,
+            relief: Relief::None,
+        };
+        let planned = |own, down: Option<PeerId>| {
+            let site = |it: &PeerId| {
+                (
+                    *it,
+                    Site {
+                        host: it.to_string(),
+                        is_up: Some(*it) != down,
+                        is_away: false,
+                        usage: None,
+                    },
+                )
+            };
+            let found = goal.parts(seal).filter(|part| Some(part.peer) != down).collect();
+            match plan(
+                own,
+                &goal,
+                &Parts { found, ..Parts::default() },
+                &peers.iter().map(site).collect(),
+            ) {
+                PartPlan::Right(copies) => copies,
+                other => panic!("{other:?}"),
+            }
+        };
+        for own in goal.parts(seal) {
+            let prospect = Prospect::of_piece(own.peer, (code, seal), peers, peers.len()).unwrap();
+            assert_eq!(prospect.complete, planned(own, None));
+            for (down, copies) in prospect.without {
+                assert_eq!(copies, planned(own, Some(down)), "{own:?} without {down}");
+            }
+        }
+    }
 }
