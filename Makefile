@@ -16,7 +16,7 @@ CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint unit check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-sso test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat test-scale bench metadata-load many-blocks sick-hardware slow-syncs soak-metadata soak-states soak-operator simulate simulate-codes simulate-history simulate-selftest \
+	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat test-scale bench metadata-load many-blocks sick-hardware large-clusters slow-syncs soak-metadata soak-states soak-operator simulate simulate-codes simulate-history simulate-large simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-operator simulate-sick simulate-room fuzz package image
 
 build:
@@ -228,6 +228,7 @@ bench-growth bench-history: BENCH_SETUP = demo bench
 bench-backup bench-classes bench-compression bench-metadata: BENCH_SETUP = $@
 bench-disaster: BENCH_SETUP = test-kernel $@
 bench-codes: BENCH_SETUP = $@ $(if $(WITH_CEPH),bench bench-ceph)
+bench-scale: BENCH_SETUP = test root
 bench-clients: BENCH_SETUP =
 bench-console: BENCH_SETUP = test-console
 bench-aged: BENCH_SETUP = bench $@ $(if $(WITH_CEPH),bench-ceph)
@@ -238,6 +239,7 @@ bench-aged: BENCH_RUN = $(BESIDE) $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
 bench-codes: BENCH_RUN = $(if $(WITH_CEPH),BENCH_CEPH=1) $<
 bench-threads bench-states: BENCH_RUN = $(BESIDE) $<
 bench-sick: BENCH_RUN = $(if $(WITH_CEPH),BENCH_CEPH=1) $< $(PARTS)
+bench-scale: BENCH_RUN = $< $(PARTS)
 bench-peer bench-growth: BENCH_RUN = $< $(AGAIN)
 bench-backup: BENCH_RUN = $< "$(MEBIBYTES)" "$(COPIES)"
 bench-disaster: BENCH_RUN = tests/kernel/run --timeout 600 -- $<
@@ -248,6 +250,8 @@ bench-aged: many-blocks
 
 bench-sick: sick-hardware
 
+bench-scale: large-clusters many-blocks slow-syncs
+
 bench-compare bench-classes: slow-syncs
 
 slow-syncs:
@@ -256,7 +260,7 @@ slow-syncs:
 many-blocks:
 	cargo build --release --locked -p torus-aging
 
-metadata-load sick-hardware: build
+metadata-load sick-hardware large-clusters: build
 	cargo build $(CARGO_FLAGS) --bin $@
 
 # $(call RUN,PROGRAM) builds with the features of the whole workspace, so that it shares all crates with `make test`.
@@ -293,6 +297,11 @@ simulate-codes:
 simulate-history:
 	@tests/setup build
 	$(call RUN,simulate) --from $$((2000000000 + $(FROM))) $(if $(MINUTES),--minutes $(MINUTES),--seeds 10000)
+
+# The seeds from 3000000000 on have 100 peers.
+simulate-large:
+	@tests/setup build
+	$(call RUN,simulate) --from $$((3000000000 + $(FROM))) $(if $(MINUTES),--minutes $(MINUTES),--seeds 20)
 
 PLANTED = $(shell sed -n 's/.* => "\(M[0-9]*\)",$$/\1/p' tests/simulation/volumes/src/mutation.rs)
 

@@ -33,7 +33,7 @@ pub use folder::{Folder, copy_dir};
 pub use history::{History, PAGE, Prefix, Random};
 pub use image::Image;
 pub use inject::inject_into;
-pub use meter::{Cost, Meter};
+pub use meter::{Cost, Meter, memory_mib};
 pub use nbd::NbdClient;
 pub use ports::free as free_port;
 pub use process::{Outcome, Process, config_home, run};

@@ -9,6 +9,9 @@ use crate::{Cluster, Stopwatch, run, tool};
 
 /// The unit of the times in `/proc/PID/stat` (`USER_HZ` in proc(5)).
 const TICK_MS: u64 = 10;
+/// The numbers of two of its fields, in proc_pid_stat(5).
+const UTIME: usize = 14;
+const CUTIME: usize = 16;
 const IDLE_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -124,18 +127,28 @@ fn syncs(cluster: &mut Cluster) -> Vec<(u32, u64)> {
 
 /// The CPU time of the running daemons, and of all programs that this process has waited for.
 fn cpu_ms(cluster: &mut Cluster) -> u64 {
-    // The numbers of `utime` and `cutime` in proc_pid_stat(5). The time in the kernel follows each.
-    let ticks = |process: &str, field: usize| -> u64 {
-        let stat = fs::read_to_string(format!("/proc/{process}/stat")).expect("procfs");
-        let (_, from_third) = stat.rsplit_once(") ").expect("the name of a program");
-        from_third
-            .split(' ')
-            .skip(field - 3)
-            .take(2)
-            .map(|it| it.parse::<u64>().expect("a time"))
-            .sum()
-    };
     let running = Vec::from_iter(cluster.running()).into_iter();
-    let daemons: u64 = running.map(|index| ticks(&cluster.pid(index).to_string(), 14)).sum();
-    (daemons + ticks("self", 16)) * TICK_MS
+    running.map(|index| cluster.cpu_ms(index)).sum::<u64>() + time_ms("self", CUTIME)
+}
+
+/// A time in user space, and the one in the kernel that follows it.
+fn time_ms(process: &str, field: usize) -> u64 {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).expect("procfs");
+    let (_, from_third) = stat.rsplit_once(") ").expect("the name of a program");
+    let times = from_third.split(' ').skip(field - 3).take(2);
+    times.map(|ticks| ticks.parse::<u64>().expect("a time") * TICK_MS).sum()
+}
+
+/// The memory of a process that no file backs.
+pub fn memory_mib(pid: u32) -> usize {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("procfs");
+    let memory = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
+    memory.and_then(|kib| kib.trim().parse::<usize>().ok()).expect("a size") / 1024
+}
+
+impl Cluster {
+    /// The CPU time of a daemon since its start.
+    pub fn cpu_ms(&mut self, index: usize) -> u64 {
+        time_ms(&self.pid(index).to_string(), UTIME)
+    }
 }

@@ -4,11 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use torus_tests::{Cluster, ClusterOptions, NbdClient, PAGE, free_port, wait_until};
+use torus_tests::{Cluster, ClusterOptions, NbdClient, PAGE, free_port, memory_mib, wait_until};
 
 const BOUND: Duration = Duration::from_secs(60);
 /// The volumes that exist at the same time.
 const BATCH: usize = 50;
+/// The memory for a short entry of the audit trail, with its share of the copy that a snapshot of the metadata takes.
+const AUDIT_ENTRY_BYTES: usize = 400;
 
 /// What a process holds.
 #[derive(Clone, Copy, Debug)]
@@ -35,22 +37,34 @@ fn nothing_piles_up() {
     let held = || Vec::from_iter(processes.iter().map(|(pid, dir)| Held::of(*pid, dir.as_deref())));
 
     (0..batches / 3).for_each(|_| cycle(&cluster, port));
-    let before = held();
+    let (before, entries_before) = (held(), audit_entries(&cluster));
     (batches / 3..batches).for_each(|_| cycle(&cluster, port));
+    // The trail is meant to grow, and is full only after 8 MiB of text.
+    let entries = audit_entries(&cluster) - entries_before;
+    let audit_mib = (entries * AUDIT_ENTRY_BYTES) >> 20;
     let after = wait_until("the programs hold no more than before", BOUND, || {
         let is_flat = |(before, now): (&Held, &Held)| {
+            let trail_mib = if now.files > 0 { audit_mib } else { 0 };
             now.descriptors <= before.descriptors + BATCH / 2
                 && now.files <= before.files + BATCH / 2
-                && (!is_full_size || now.memory_mib <= before.memory_mib * 5 / 4)
+                && (!is_full_size || now.memory_mib <= before.memory_mib * 9 / 8 + trail_mib)
         };
         let now = held();
-        let text = format!("the server and the daemons had {before:#?}, and have {now:#?}");
+        let text = format!(
+            "with {entries} more changes in the audit trail, the server and the daemons have gone from {before:?} to {now:?}"
+        );
         if before.iter().zip(&now).all(is_flat) { Ok(text) } else { Err(text) }
     });
     #[expect(clippy::print_stdout, reason = "it is a result of `make test-scale`")]
     {
         println!("{after}");
     }
+}
+
+fn audit_entries(cluster: &Cluster) -> usize {
+    let trail = cluster.ctl_json(&["audit"]);
+    let last = trail["changes"].as_array().and_then(|changes| changes.last()).unwrap();
+    last["number"].as_u64().unwrap().try_into().unwrap()
 }
 
 fn cycle(cluster: &Cluster, port: u16) {
@@ -71,12 +85,10 @@ fn cycle(cluster: &Cluster, port: u16) {
 
 impl Held {
     fn of(pid: u32, data_dir: Option<&Path>) -> Self {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let memory = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         Self {
             descriptors: fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count(),
             files: data_dir.map_or(0, files_in),
-            memory_mib: memory.trim_end_matches("kB").trim().parse::<usize>().unwrap() / 1024,
+            memory_mib: memory_mib(pid),
         }
     }
 }

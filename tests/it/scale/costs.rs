@@ -15,6 +15,7 @@ const BLOCKS_PER_MIB: usize = 16;
 enum Direction {
     /// Of another volume.
     Blocks,
+    /// Each with a schedule and a backup.
     Volumes,
     /// Of another volume.
     Snapshots,
@@ -175,7 +176,11 @@ impl Site {
                 server.stop();
             }
             Direction::Volumes => {
-                (0..size).for_each(|it| cluster.create_volume(&format!("other{it}"), "1GiB"))
+                for name in (0..size).map(|it| format!("other{it}")) {
+                    cluster.create_volume(&name, "1GiB");
+                    cluster.ctl_line(&format!("volume set {name} --backups daily:7")).success();
+                }
+                cluster.ctl_within(BOUND, &["backup", "wait"]).success();
             }
             Direction::Snapshots => {
                 cluster.fill("other", 1, "o");

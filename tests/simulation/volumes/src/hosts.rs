@@ -32,6 +32,12 @@ impl Layout {
         }
     }
 
+    /// So many hosts with four nodes each.
+    pub(crate) fn large(chance: &Chance, count: u64) -> Self {
+        let hosts = (0..4 * count).map(|node| node % count).collect();
+        Self { hosts, zones: *chance.pick(&[0, 5]), ..Self::default() }
+    }
+
     /// The same with a hard disk more in each host, and perhaps two in one.
     pub(crate) fn with_classes(mut self, chance: &Chance) -> Self {
         let (first, count) = (self.hosts.len(), self.count(0..self.hosts.len()) as u64);

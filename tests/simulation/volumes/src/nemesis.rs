@@ -159,8 +159,9 @@ impl Nemesis {
     fn some_hosts(&self) -> Hosts {
         let nodes = u32::try_from(self.cluster.nodes.len()).unwrap_or(0);
         let clients = 2 * u32::try_from(self.cluster.context.swarm.volumes).unwrap_or(0);
-        let all = (0..nodes).chain(FIRST_CLIENT..FIRST_CLIENT + clients).chain([META.0]);
-        all.map(Host).filter(|_| self.chance.happens(500_000)).map(Host::set).sum()
+        let clients = (FIRST_CLIENT..FIRST_CLIENT + clients).map(Host);
+        let all = (0..nodes).map(Host::of_node).chain(clients).chain([META]);
+        all.filter(|_| self.chance.happens(500_000)).map(Host::set).sum()
     }
 
     #[expect(clippy::too_many_lines, reason = "an arm for each fault")]

@@ -22,13 +22,17 @@ pub(crate) struct Host(pub(crate) u32);
 
 /// The host of the metadata service.
 pub(crate) const META: Host = Host(31);
-/// The first host of clients. Lower numbers are nodes.
+/// The first host of clients. Nodes have the numbers below it, and those above [`META`].
 pub(crate) const FIRST_CLIENT: u32 = 16;
 
 /// A set of hosts.
-pub(crate) type Hosts = u32;
+pub(crate) type Hosts = u128;
 
 impl Host {
+    pub(crate) fn of_node(index: u32) -> Self {
+        Self(if index < FIRST_CLIENT { index } else { index - FIRST_CLIENT + META.0 + 1 })
+    }
+
     pub(crate) fn set(self) -> Hosts {
         1 << self.0
     }
@@ -144,7 +148,7 @@ impl Network {
         state.next_cut += 1;
         state.cuts.insert(cut, (from, to));
         drop(state);
-        self.context.trace.note("cut", &[cut, from.into(), to.into()]);
+        self.context.trace.note("cut", &[cut, from.count_ones().into(), to.count_ones().into()]);
         self.break_silent(from, to, move |network| network.lock().cuts.contains_key(&cut));
         cut
     }

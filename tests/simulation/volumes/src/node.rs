@@ -193,7 +193,7 @@ impl Node {
     }
 
     pub(crate) fn host(&self) -> Host {
-        Host(self.index)
+        Host::of_node(self.index)
     }
 
     pub(crate) fn peer(&self) -> PeerId {

@@ -16,6 +16,8 @@ use super::hosts::Layout;
 pub(crate) const CODED_SEEDS: Range<u64> = 1_000_000_000..2_000_000_000;
 /// These seeds have histories, unless they only fill the cluster.
 const HISTORY_SEEDS: Range<u64> = 2_000_000_000..3_000_000_000;
+/// These seeds have 100 peers on 25 hosts, and six volumes.
+const LARGE_SEEDS: Range<u64> = 3_000_000_000..4_000_000_000;
 
 /// The settings of one run.
 #[derive(Clone, Debug)]
@@ -181,8 +183,27 @@ impl Swarm {
         if !swarm.is_crammed && (chance.percent(20) || HISTORY_SEEDS.contains(&seed)) {
             swarm.histories = Some(Histories::draw(&chance));
         }
+        if LARGE_SEEDS.contains(&seed) {
+            swarm = swarm.enlarged(seed);
+        }
         swarm.nodes = swarm.layout.nodes().unwrap_or(swarm.nodes);
         swarm
+    }
+
+    fn enlarged(self, seed: u64) -> Self {
+        let off = false;
+        Self {
+            layout: Layout::large(&Chance::new(seed, "large"), 25),
+            replication: 3,
+            volumes: 6,
+            is_crammed: off,
+            codes: off,
+            homes: off,
+            // With these, only one node would fail.
+            misdirected: off,
+            lost_writes: off,
+            ..self
+        }
     }
 
     /// The fewest copies that an operator gives a volume. Disks are damaged only where blocks have three.
