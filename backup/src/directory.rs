@@ -2,8 +2,10 @@
 //!
 //! A series has an empty object `index/names-FOLDER-FILTER`. The filter is a Bloom filter of the names in its manifests: 16
 //! hexadecimal digits, with the three bits set that the first three bytes of each name's keyed hash give, modulo 64. The
-//! object is written before the manifest, and a series whose volume gets another name gets another one. So one list of the
-//! top of the index has all folders and their filters. A folder without any, as those of older releases, may have any name.
+//! object is written before the manifest. So one list of the top of the index has all folders and their filters. A folder
+//! without any, as those of older releases, may have any name.
+//!
+//! When a volume gets another name, the former object is deleted first. So the loss of the new one hides no backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +21,20 @@ impl Store {
         folder: &str,
         names: Option<&BTreeSet<String>>,
     ) -> Result<()> {
-        self.put(&self.announcement(folder, names), &()).await
+        let name = self.announcement(folder, names);
+        if matches!(self.get::<()>(&name).await, Ok(Some(()))) {
+            return Ok(());
+        }
+        let is_outdated = |former: &String| {
+            let pair = parse(former).zip(parse(&name));
+            pair.is_some_and(|((of, former), (_, new))| of == folder && former & !new == 0)
+        };
+        let outdated = self.entries_up_to(LABEL).await?.into_iter().filter(is_outdated);
+        // Filters add up, and a store that refuses this deletion refuses that of the new object too.
+        if let Err(error) = self.delete(outdated).await {
+            tracing::debug!(%error, folder, "the former names of a series stay in the store");
+        }
+        self.put(&name, &()).await
     }
 
     /// The name of the object that records this.

@@ -139,7 +139,9 @@ async fn a_name_is_found_without_reading_the_series_that_never_had_it() {
     store.write(&store.folder("b").manifest_name(3), "?".into()).await.unwrap();
     let folders = store.folders_for(&["x"].into(), &["a", "gone"].into()).await.unwrap();
     assert_eq!(Vec::from_iter(folders), ["a", "c", "d"]);
-    store.delete([store.folder("c").index("state")]).await.unwrap();
+    // A careless admin deletes the newest names of c, and its state.
+    let newest = store.announcement("c", Some(&["x", "db", "y"].map(str::to_owned).into()));
+    store.delete([newest, store.folder("c").index("state")]).await.unwrap();
     let choose = async |name: &str| {
         let choice =
             crate::Choice { store: String::new(), names: vec![name.to_owned()], origin: None };
@@ -147,5 +149,6 @@ async fn a_name_is_found_without_reading_the_series_that_never_had_it() {
         (Vec::from_iter(answer.backups.iter().map(|it| it.number)), answer.warnings.len())
     };
     assert_eq!(choose("db").await, (vec![1, 2, 6, 8], 0));
+    assert_eq!(choose("y").await, (vec![7], 0));
     assert_eq!(choose("log").await, (vec![4], 1));
 }
