@@ -171,7 +171,8 @@ pub(super) fn compression_delay(volume: &Volume, all: &[Volume]) -> Option<Warni
 
 pub(super) fn fewer_shared_copies(volume: &Volume, metadata: &Metadata) -> Option<Warning> {
     let ring = &metadata.ring;
-    let owner = metadata.ancestors(volume).min_by_key(|it| it.copies(ring))?;
+    // Of those with the fewest copies, the oldest has most of the data as a rule.
+    let owner = metadata.ancestors(volume).min_by_key(|it| (it.copies(ring), it.id))?;
     let copies = count(owner.copies(ring), "copy");
     let is_flat = volume.parent.is_some_and(|parent| !parent.needed_by_head);
     let or = if is_flat { "delete the snapshots that share it" } else { "flatten this one" };
