@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use torus_blockstore::{BlockIndex, INodeIndex};
 use torus_metadata_core::{
-    Command, Error as MetadataError, Followed, Head, LogPosition, Queries, Refusal, Snapshot,
+    Error as MetadataError, Followed, Head, LogPosition, Queries, Refusal, Snapshot,
     Volume as Metadata, VolumeFormat,
 };
 
@@ -29,7 +29,7 @@ use crate::record::Header;
 use crate::recovery::{Preload, Recovered, Tail, recover};
 use crate::request::Request;
 use crate::retry::in_time;
-use crate::session::{Held, Lease, keep, open_session};
+use crate::session::{Held, Lease, close_session, keep, open_session};
 use crate::status::Status;
 use crate::writer::{Phase, Start, Writer};
 use crate::{Error, OpenError, Options, Volume};
@@ -90,9 +90,7 @@ fn open_found(
         };
         let result = started.await;
         if result.is_err() {
-            // Frees the lock now instead of when the session expires. The first error is the one to
-            // report.
-            let _ = services.meta.execute(Command::CloseSession(session)).await;
+            close_session(&services.meta, session).await;
         }
         result
     })

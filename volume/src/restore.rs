@@ -9,7 +9,7 @@ use torus_metadata_core::{
 };
 
 use crate::open::{find, find_snapshot, lock, open};
-use crate::session::open_session;
+use crate::session::{close_session, open_session};
 use crate::{OpenError, Options, Services};
 
 /// Attempts while other programs open and close a volume that is to be rewound, or needs a point.
@@ -36,8 +36,7 @@ pub async fn restore(
         open(services.clone(), name, options.clone()).await?.close().await?;
         let session = open_session(&services.meta, &options).await?;
         let restored = restore_locked(&services, &found, wanted, session).await;
-        // Frees the lock now instead of when the session expires.
-        let _ = services.meta.execute(Command::CloseSession(session)).await;
+        close_session(&services.meta, session).await;
         if restored? {
             return Ok(());
         }

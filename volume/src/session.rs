@@ -79,8 +79,7 @@ pub async fn share(
         () = listed => {}
     }
     if let Some(session) = opened.into_inner() {
-        // If this fails, the session expires.
-        let _ = timeout(options.session_ttl, meta.execute(Command::CloseSession(session))).await;
+        let _ = timeout(options.session_ttl, close_session(&meta, session)).await;
     }
 }
 
@@ -96,6 +95,11 @@ pub(crate) async fn open_session(
         Outcome::Session(id) => Ok(id),
         _ => Err(MetadataError::Protocol { what: "the answer to OpenSession is not a session" }),
     }
+}
+
+/// Releases what a session holds now. If this fails, the session expires.
+pub(crate) async fn close_session(meta: &Arc<dyn MetadataService>, session: SessionId) {
+    let _ = meta.execute(Command::CloseSession(session)).await;
 }
 
 /// Keeps a session alive until the result is dropped. The result ends when what the session

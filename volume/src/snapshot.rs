@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
-use torus_metadata_core::{Command, Followed, Head, SessionId, Snapshot, Volume as Metadata};
+use torus_metadata_core::{Followed, Head, SessionId, Snapshot, Volume as Metadata};
 
 use crate::checkpoint::LeafPlace;
 use crate::cluster::{Cluster, Services};
@@ -12,7 +12,7 @@ use crate::log::WindowBlocks;
 use crate::map::Map;
 use crate::open::QUEUE;
 use crate::record::PAGE;
-use crate::session::{Held, Lease, keep, open_session};
+use crate::session::{Held, Lease, close_session, keep, open_session};
 use crate::status::Status;
 use crate::writer::{Phase, Start, Writer};
 use crate::{Error, OpenError, Options, Volume};
@@ -77,13 +77,13 @@ impl Reader {
         };
         let opened = opened.await;
         if opened.is_err() {
-            close_session(services, session).await;
+            close_session(&services.meta, session).await;
         }
         opened
     }
 
     pub(crate) async fn fail(self, error: OpenError) -> OpenError {
-        close_session(&self.services, self.session).await;
+        close_session(&self.services.meta, self.session).await;
         error
     }
 
@@ -115,17 +115,12 @@ impl Reader {
         let task = Writer::new(cluster, options, start, lost);
         tokio::spawn(async move {
             let closer = task.serve(requests, &mut followed).await.map(|(_, closer)| closer);
-            close_session(&services, session).await;
+            close_session(&services.meta, session).await;
             // The caller may be gone.
             let _ = closer.map(|closer| closer.send(Ok(())));
         });
         Volume::new(volume, sender, status, Some(taken_ms))
     }
-}
-
-/// Releases what a session holds now. If this fails, the session expires.
-async fn close_session(services: &Services, session: SessionId) {
-    let _ = services.meta.execute(Command::CloseSession(session)).await;
 }
 
 /// How a range changed from `base` to `now`: runs in bytes that add up to `length`, `None` for
