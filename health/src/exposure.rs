@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use torus_blockstore::{Layout, PeerId, Spread};
-use torus_metadata_core::{Domains, Ring, Volume};
+use torus_metadata_core::{Domains, Ring, Volume, Window};
 
 use crate::cluster_state::ClusterState;
 
@@ -14,7 +14,6 @@ pub(crate) fn is_exposed(situation: &ClusterState, volume: &Volume) -> bool {
     if situation.peers.iter().any(|peer| peer.is_behind_with(volume)) {
         return true;
     }
-    let Some(head) = &volume.head else { return false };
     if volume.windows.iter().all(|it| it.ring == situation.ring.version && it.excluded.is_empty()) {
         return false;
     }
@@ -29,15 +28,18 @@ pub(crate) fn is_exposed(situation: &ClusterState, volume: &Volume) -> bool {
     let unusable =
         all.filter(|it| !situation.is_reliable(*it) || situation.full.contains(it)).collect();
     let possible = copies(&situation.ring, volume.layout(&situation.ring), &unusable);
-    let log = volume.windows.iter().filter(|window| window.inode == head.position.inode);
-    let log: Vec<_> = log.collect();
-    // When the log moves to other peers, all earlier blocks are sealed.
-    let start = log.iter().rposition(|window| window.after.is_some()).unwrap_or(0);
     let rings = || situation.former_rings.iter().chain([&situation.ring]);
-    log[start..].iter().any(|window| {
+    last_windows(volume).iter().any(|window| {
         let ring = rings().find(|ring| ring.version == window.ring);
         ring.is_some_and(|ring| {
             copies(ring, volume.window_layout(window, ring), &window.excluded) < possible
         })
     })
+}
+
+/// The windows of the log since it last moved to other peers. All earlier blocks are sealed.
+pub fn last_windows(volume: &Volume) -> Vec<&Window> {
+    let inode = volume.head.as_ref().map(|head| head.position.inode);
+    let mut log = Vec::from_iter(volume.windows.iter().filter(|it| Some(it.inode) == inode));
+    log.split_off(log.iter().rposition(|window| window.after.is_some()).unwrap_or(0))
 }

@@ -30,6 +30,7 @@ pub use diagnosis::{
     BadPaths, Diagnosis, DiskFault, DiskStats, SlowDisk, bad_paths, diagnose, miscounting,
 };
 pub use error::Error;
+pub use exposure::last_windows;
 pub use outlook::{Outage, Outlook, outages};
 pub use poll::PeerPoll;
 pub use verdict::{Cause, VolumeHealth, judge};

@@ -18,7 +18,7 @@ use torus_volume::Services;
 use self::reporter::Reporter;
 use self::scheduler::{Found, Round, Scheduler};
 use self::shortcut::{Shortcut, is_flawless};
-use crate::checker::VolumeChecker;
+use crate::checker::{Family, VolumeChecker};
 use crate::cluster_state::ClusterState;
 use crate::count::Count;
 use crate::error::Error;
@@ -116,13 +116,19 @@ impl CensusTaker<'_> {
             if !self.scheduler.may_begin(id, Instant::now()) {
                 continue;
             }
-            let large = self.checker.family(id).filter(|it| self.checker.is_large(it));
-            let large = large.filter(|_| !run.is_requested());
-            let shortcut = large.and_then(|it| self.scheduler.shortcut(&poll, &it, Instant::now()));
+            let large = self
+                .checker
+                .family(id)
+                .filter(|it| !run.is_requested() && self.checker.is_large(it));
+            let shortcut = large
+                .as_ref()
+                .and_then(|it| Some((self.scheduler.shortcut(&poll, it, Instant::now())?, it)));
             let counted = async {
                 let renewed = match shortcut {
-                    Some(Shortcut::Keep | Shortcut::Wait) => return Ok(None),
-                    Some(Shortcut::Renew) => self.renew(&poll, id).await.map_err(setback)?,
+                    Some((Shortcut::Keep | Shortcut::Wait, _)) => return Ok(None),
+                    Some((Shortcut::Renew, family)) => {
+                        self.renew(&poll, family).await.map_err(setback)?
+                    }
                     None => None,
                 };
                 match renewed {
@@ -138,10 +144,10 @@ impl CensusTaker<'_> {
     }
 
     /// Renews the recorded census. `None` if the end of the log has a flaw.
-    async fn renew(&mut self, poll: &PeerPoll, id: VolumeId) -> Result<Option<Findings>, Error> {
-        let Some(family) = self.checker.family(id) else { return Ok(None) };
+    async fn renew(&mut self, poll: &PeerPoll, family: &Family) -> Result<Option<Findings>, Error> {
+        let id = family.volume().id;
         let Some(former) = family.volume().findings.as_deref() else { return Ok(None) };
-        let mut count = self.checker.count_log(poll, &family).await?;
+        let mut count = self.checker.count_log(poll, family).await?;
         if !is_flawless(&count.census) || !count.lost.is_empty() || count.is_log_broken {
             return Ok(None);
         }

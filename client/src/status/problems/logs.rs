@@ -1,6 +1,6 @@
 //! Volumes whose last writes have too few copies.
 
-use torus_health::VolumeHealth;
+use torus_health::{VolumeHealth, last_windows};
 use torus_metadata::{Peer, Volume};
 
 use super::classes::names;
@@ -44,9 +44,8 @@ pub(super) fn of_logs<'a>(
 
 /// The hosts that the writer of a volume has moved its log away from, if it will return to them by itself.
 fn hosts_left_out<'a>(store: &'a Store, volume: &Volume) -> Option<Vec<&'a str>> {
-    let last_move = volume.windows.iter().rposition(|window| window.after.is_some()).unwrap_or(0);
-    let is_left_out =
-        |peer: &&Peer| volume.windows[last_move..].iter().any(|it| it.excluded.contains(&peer.id));
+    let windows = last_windows(volume);
+    let is_left_out = |peer: &&Peer| windows.iter().any(|it| it.excluded.contains(&peer.id));
     let hosts = Vec::from_iter(store.metadata.peers.iter().filter(is_left_out).map(Peer::host));
     (volume.lock.is_some() && !hosts.is_empty()).then_some(hosts)
 }
