@@ -180,7 +180,12 @@ impl Site {
                     cluster.create_volume(&name, "1GiB");
                     cluster.ctl_line(&format!("volume set {name} --backups daily:7")).success();
                 }
-                cluster.ctl_within(BOUND, &["backup", "wait"]).success();
+                wait_until("each volume has a backup", BOUND, || {
+                    cluster.ctl_within(BOUND, &["backup", "wait"]).success();
+                    let count =
+                        cluster.ctl_json(&["backup", "list"])["backups"].as_array().unwrap().len();
+                    if count > size { Ok(()) } else { Err(count) }
+                });
             }
             Direction::Snapshots => {
                 cluster.fill("other", 1, "o");
