@@ -244,11 +244,17 @@ mod tests {
         assert_eq!(margin(&[1], &[], &[4, 5]), (false, 1), "one copy was asked for");
     }
 
+    /// Peer 1 and up to three others, in any order.
+    fn places() -> impl Strategy<Value = Vec<u128>> {
+        let others = subsequence(Vec::from_iter(2..8), 0..4);
+        others.prop_flat_map(|others| Just([vec![1], others].concat()).prop_shuffle())
+    }
+
     proptest::proptest! {
         /// Peer 1 counts. Each host has two peers.
         #[test]
         fn a_forecast_is_what_a_new_count_finds(
-            blocks in vec(subsequence(Vec::from_iter(2..8_u128), 0..4).prop_flat_map(|others| Just([vec![1], others].concat()).prop_shuffle()), 1..6),
+            blocks in vec(places(), 1..6),
             down in btree_set((2..8_u128).prop_map(peer), 0..3),
         ) {
             let hosts = |peers: &[PeerId]| BTreeSet::from_iter(peers.iter().map(|it| it.0.as_u128().div_ceil(2))).len();

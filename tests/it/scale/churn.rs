@@ -51,7 +51,8 @@ fn nothing_piles_up() {
         };
         let now = held();
         let text = format!(
-            "with {entries} more changes in the audit trail, the server and the daemons have gone from {before:?} to {now:?}"
+            "with {entries} more changes in the audit trail, the server and the daemons have \
+             gone from {before:?} to {now:?}"
         );
         if before.iter().zip(&now).all(is_flat) { Ok(text) } else { Err(text) }
     });
