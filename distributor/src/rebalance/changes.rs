@@ -144,7 +144,7 @@ impl Changes {
         up.map(|(peer, _)| *peer).collect()
     }
 
-    /// The volumes whose blocks have got other places since then.
+    /// The volumes whose settings differ from the recorded ones, so that their blocks may have other places.
     pub(super) fn moved(&self) -> BTreeSet<VolumeId> {
         Inputs::of(&self.view.read()).moved_since(&self.last_inputs)
     }
