@@ -166,6 +166,7 @@ pub(crate) fn group_status() -> GroupStatus {
         clock_ms: 0,
         late: Vec::new(),
         global: None,
+        rolled_back: Vec::new(),
         undecided: Vec::new(),
         first_contact_age_ms: None,
         majority_age_ms: None,

@@ -262,6 +262,14 @@ impl RaftNode {
         voters.filter(|voter| metrics.state.is_leader() && self.network.is_late(*voter)).collect()
     }
 
+    /// On the leader: the members that have lost a part of their log, and wait to be taken back.
+    pub fn rolled_back(&self) -> Vec<u64> {
+        let metrics = self.metrics();
+        let mut lost = self.network.confirmed().lost_now();
+        lost.retain(|(_, leader)| metrics.state.is_leader() && *leader == metrics.vote.leader_id);
+        lost.into_iter().map(|(node, _)| node).collect()
+    }
+
     /// Whether the file system of the log is too full for commands. None should be proposed then
     /// until space is freed. Existing data is not affected.
     pub fn is_full(&self) -> bool {

@@ -254,7 +254,15 @@ fn a_peer_that_was_restored_from_an_older_snapshot_catches_up_and_votes_again() 
     cluster.kill9(2);
     fs::remove_dir_all(&dir).unwrap();
     fs::rename(&older, &dir).unwrap();
+    cluster.kill9(1);
     cluster.restart(2);
+    wait_until("the status says what the peer waits for", BOUND, || {
+        let status = cluster.ctl(&["status"]).stdout;
+        let is_clear = status.contains("counts as down until all other voters are up")
+            && !status.contains("network between");
+        if is_clear { Ok(()) } else { Err(status) }
+    });
+    cluster.restart(1);
     wait_for_equal_members(&cluster);
     cluster.wait_for_health(0);
     let said = cluster.said(2);

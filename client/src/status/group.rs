@@ -296,6 +296,9 @@ impl Member {
             {
                 (State::OtherMember, None)
             }
+            MemberProbe::Member(own) if status.rolled_back.contains(&member.node) => {
+                (State::RolledBack, Some(own))
+            }
             MemberProbe::Member(own) => (State::Up, Some(own)),
             MemberProbe::Unreachable { status: own, .. } => (State::Unreachable, Some(own)),
         };

@@ -40,6 +40,9 @@ pub enum State {
     NoMember,
     /// It waits to replace its damaged metadata.
     Damaged,
+    /// Its metadata is older than what it has confirmed. It gets the rest when all other voters answer.
+    #[strum(to_string = "rolled back")]
+    RolledBack,
     /// It answers a request for its status with an error.
     #[strum(transparent)]
     Refusing(Refusal),

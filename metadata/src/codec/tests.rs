@@ -53,6 +53,7 @@ fn administrative_messages_round_trip() {
         clock_ms: 14,
         late: vec![node],
         global: None,
+        rolled_back: vec![node],
         undecided: vec![node],
         first_contact_age_ms: Some(9),
         majority_age_ms: Some(7),

@@ -53,6 +53,7 @@ impl Core {
             recovery_age_ms: recovery.map(|fork| now_ms().saturating_sub(fork.at_ms)),
             global: machine.state.global().cloned(),
             late: node.late_voters().into_iter().map(NodeId).collect(),
+            rolled_back: node.rolled_back().into_iter().map(NodeId).collect(),
             undecided: node.undecided().into_iter().map(NodeId).collect(),
             certificates: torus_dial::expiry::served(),
             workers: TroubledWorkers::of(&self.workers),

@@ -184,6 +184,10 @@ pub struct GroupStatus {
     /// The number of log entries after which it writes a snapshot. Older versions do not say it.
     #[n(35)]
     pub snapshot_after: Option<u64>,
+    /// On the leader: the members that have lost a part of their log, and get it again when all other voters answer.
+    #[n(36)]
+    #[cbor(default)]
+    pub rolled_back: Vec<NodeId>,
 }
 
 impl GroupStatus {

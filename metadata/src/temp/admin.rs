@@ -60,6 +60,7 @@ impl Admin {
             clock_ms: now_ms(),
             late: Vec::new(),
             global: Some(global.clone()),
+            rolled_back: Vec::new(),
             undecided: Vec::new(),
             first_contact_age_ms: None,
             majority_age_ms: None,

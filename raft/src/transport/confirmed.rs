@@ -62,6 +62,10 @@ impl Confirmed {
     /// followers. Those that are not [forgotten](Self::forget) are returned again.
     pub(crate) async fn lost(&self) -> Vec<(u64, LeaderId)> {
         self.noticed.notified().await;
+        self.lost_now()
+    }
+
+    pub(crate) fn lost_now(&self) -> Vec<(u64, LeaderId)> {
         let followers = self.followers.lock();
         let lost = followers.iter().filter(|(_, follower)| follower.has_lost);
         lost.map(|(node, follower)| (*node, follower.leader)).collect()

@@ -204,7 +204,8 @@ impl Handler {
             self.log.set_lost(end).await.map_err(closed)?;
             tracing::warn!(
                 "this node has lost a part of its metadata, as if its disk was restored from an older copy; \
-                 it gets everything from the leader again, and does not vote until then"
+                 it gets everything from the leader again, and does not vote until then; that needs all \
+                 other voters, so see 'torusctl status' if it takes long"
             );
         }
         match self.raft.append_entries(heartbeat(vote)).await.map_err(closed)? {

@@ -18,6 +18,11 @@ static OF_HOSTS: [State; 4] = [State::Unresolved, State::Down, State::Silent, St
 /// The time that a reboot may take. Only then is the removal of a peer advised.
 const REBOOT_MS: u64 = 600_000;
 
+const HAS_DAMAGED_METADATA: &str = "has damaged metadata, and gets it again when a majority of the voters runs \
+    without it: start them; if they are lost, see 'torusctl recover --help'";
+const HAS_OLDER_METADATA: &str = "has older metadata than before, as if its disk was restored, and counts as \
+    down until all other voters are up: start them, or remove those that are lost";
+
 /// A daemon and how it is.
 struct Seen<'a> {
     daemon: Daemon,
@@ -269,13 +274,8 @@ fn of_absent(
             format!("another peer has the address of {name}: give each its own address{remove}"),
         ),
         State::NoMember => (AddressTaken, without_metadata(may_remove, name, daemon)),
-        State::Damaged => (
-            PeerDown,
-            format!(
-                "{name} has damaged metadata, and gets it again when a majority of the voters runs \
-                 without it: start them; if they are lost, see 'torusctl recover --help'"
-            ),
-        ),
+        State::Damaged => (PeerDown, format!("{name} {HAS_DAMAGED_METADATA}")),
+        State::RolledBack => (PeerDown, format!("{name} {HAS_OLDER_METADATA}")),
         State::Refusing(refusal) => (PeerDown, format!("{name} refuses requests: {refusal}")),
     };
     Some(Problem { is_tentative: *state == State::Silent, ..code.problem(message) })
