@@ -39,6 +39,7 @@ const ARCHIVES: &[(&str, Part)] = &[
     ("faults", Part::Faults),
     ("ledger", Part::Ledger),
     ("holds", Part::Holds),
+    ("names", Part::Names),
 ];
 
 /// Each archive in `tests/golden/coded`.
@@ -73,6 +74,7 @@ enum Part {
     Faults,
     Ledger,
     Holds,
+    Names,
 }
 
 type Check = fn(&Archive);
@@ -100,6 +102,7 @@ const CHECKS: &[(Part, Check)] = &[
     (Part::Faults, check_faults),
     (Part::Ledger, check_ledger),
     (Part::Holds, check_holds),
+    (Part::Names, check_names),
 ];
 
 const BOUND: Duration = Duration::from_secs(40);
@@ -304,6 +307,12 @@ fn check_ledger(archive: &Archive) {
 fn check_holds(archive: &Archive) {
     archive.holds("held@kept", &lines("first", WHOLE));
     archive.says("--json volume info journal", "\"history_min_ms\": 3600000");
+}
+
+/// `check_backups` has found the backups of `sealed` by this object.
+fn check_names(archive: &Archive) {
+    let mut index = fs::read_dir(archive.path("store/index")).unwrap().flatten();
+    assert!(index.any(|entry| entry.file_name().to_string_lossy().starts_with("names-")));
 }
 
 fn check_states(archive: &Archive) {
