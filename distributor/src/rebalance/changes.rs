@@ -89,22 +89,26 @@ fn marks(known: &Known) -> Vec<(VolumeId, Mark)> {
     volumes.filter_map(|volume| Some((volume.id, volume.cooling.cold?))).collect()
 }
 
+fn settings(known: &Known) -> impl Iterator<Item = (VolumeId, Settings)> {
+    let volumes = known.all.iter().flat_map(|all| all.volumes.values());
+    volumes.map(|volume| (volume.id, Settings::of(volume)))
+}
+
 impl Inputs {
     fn of(known: &Known) -> Self {
-        let volumes = known.all.iter().flat_map(|all| all.volumes.values());
         Self {
             places: Places::of(known),
             marks: marks(known),
             revision: known.revision(),
-            settings: volumes.map(|volume| (volume.id, Settings::of(volume))).collect(),
+            settings: settings(known).collect(),
             volumes: known.all.as_ref().map(|all| all.revision),
         }
     }
 
     /// The volumes whose settings give their blocks other places. A pass may have met those that are new, too.
-    fn moved_since(&self, former: &Self) -> BTreeSet<VolumeId> {
-        let moved = self.settings.iter().filter(|(id, new)| former.settings.get(id) != Some(new));
-        moved.map(|(id, _)| *id).collect()
+    fn moved(&self, now: &Known) -> BTreeSet<VolumeId> {
+        let moved = settings(now).filter(|(id, new)| self.settings.get(id) != Some(new));
+        moved.map(|(id, _)| id).collect()
     }
 }
 
@@ -115,7 +119,13 @@ impl Changes {
 
     /// Records the inputs of the next count. A log that has moved is no news, as it matters only for new blocks.
     pub(super) fn record(&mut self, this_peer: PeerId) -> News {
-        let last = std::mem::replace(&mut self.last_inputs, Inputs::of(&self.view.read()));
+        let (volumes, last) = {
+            let known = self.view.read();
+            (
+                self.last_inputs.moved(&known),
+                std::mem::replace(&mut self.last_inputs, Inputs::of(&known)),
+            )
+        };
         let (last_health, has_flickered) = {
             let health = self.health.borrow_and_update();
             (std::mem::replace(&mut self.last_health, Arc::clone(&health)), health.has_changed())
@@ -132,7 +142,7 @@ impl Changes {
         let peers: BTreeSet<_> = self.last_health.keys().copied().filter(has_changed).collect();
         News {
             has_new_ring: places.ring != last.places.ring,
-            volumes: self.last_inputs.moved_since(&last),
+            volumes,
             // A peer may have come and gone again, and answered in between.
             peers: (has_flickered || !peers.is_empty()).then_some(peers),
         }
@@ -146,7 +156,7 @@ impl Changes {
 
     /// The volumes whose settings differ from the recorded ones, so that their blocks may have other places.
     pub(super) fn moved(&self) -> BTreeSet<VolumeId> {
-        Inputs::of(&self.view.read()).moved_since(&self.last_inputs)
+        self.last_inputs.moved(&self.view.read())
     }
 
     /// Whether the last count holds for what is known now.

@@ -18,13 +18,13 @@ use torus_blockstore::{BlockRef, PeerId};
 use self::plan::{PartPlan, Site, Sites, StewardJob, plan};
 use super::pass::{MAX_PUSHES, Pass};
 use super::plan::{LocalCopy, RemoteCopy};
-use super::prospect::Prospect;
 use super::push::paced;
 use super::redundancy::Copies;
 use super::tally::{Finding, Round};
 use super::targets::{Goal, Local};
 use crate::Request;
 use crate::parts::{Part, Parts};
+use crate::service::forecast::Prospect;
 
 /// The result of checking a batch of local parts.
 #[derive(Default)]
@@ -110,21 +110,19 @@ impl Pass<'_> {
 
     /// The finding for a piece whose block has all pieces in their places, as far as those are up.
     fn right(&self, piece: &Local, copies: Copies) -> Finding {
+        let size = self.size_of(piece);
         let prospect = piece.goal.as_ref().and_then(|goal| {
             let places = Vec::from_iter(goal.places.iter().map(|(_, peer)| *peer));
             let hosts = self.ring.domains().hosts(&places);
             Prospect::of_piece(
                 self.context.this_peer,
+                size,
                 goal.code.zip(piece.state.seal())?,
                 &places,
                 hosts,
             )
         });
-        Finding {
-            is_right: true,
-            prospect,
-            ..Finding::idle(piece.name, copies, self.size_of(piece))
-        }
+        Finding { is_right: true, prospect, ..Finding::idle(piece.name, copies, size) }
     }
 
     fn is_up(&self, peer: PeerId) -> bool {

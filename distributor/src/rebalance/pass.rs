@@ -20,7 +20,6 @@ use torus_metadata_core::FeatureLevel;
 use super::comparison::{Agreement, Comparison};
 use super::context::Context;
 use super::plan::{BlockPlan, LocalCopy, RemoteCopy, Step, plan_block};
-use super::prospect::Prospect;
 use super::push::{Urgency, move_one};
 use super::redundancy::Copies;
 use super::repair::settle;
@@ -29,6 +28,7 @@ use super::targets::{Finder, Local, Targets};
 use super::windows::other_placements;
 use crate::Placer;
 use crate::parts::Parts;
+use crate::service::forecast::Prospect;
 use crate::service::spans::SPAN;
 
 /// The largest number of copies that are sent at the same time.
@@ -295,14 +295,14 @@ impl<'a> Pass<'a> {
             replies.get(peer) == Some(&RemoteCopy::Unknown) && !self.counted.contains(peer)
         };
         let has_substitute = copies.live + copies.missing > copies.wanted;
-        let is_foreseeable = targets.is_plain && !has_substitute && self.round() == Round::Count;
-        let prospect = is_foreseeable.then(|| {
+        let is_right = plan.local == LocalCopy::Keep
+            && targets.peers.iter().all(|peer| has_copy(*peer) || is_down(peer));
+        let prospect = (is_right && targets.is_plain && !has_substitute).then(|| {
             let hosts = self.ring.domains().hosts(&targets.peers);
-            Prospect::of_copy(this_peer, &targets.peers, hosts, &self.elsewhere)
+            Prospect::of_copy(this_peer, seal.length, &targets.peers, hosts, &self.elsewhere)
         });
         let finding = Finding {
-            is_right: plan.local == LocalCopy::Keep
-                && targets.peers.iter().all(|peer| has_copy(*peer) || is_down(peer)),
+            is_right,
             prospect,
             has_gaps,
             moves: plan.steps.len(),

@@ -1,51 +1,35 @@
-//! How a block is counted while all its places have it, and while one of them is down. Pure.
-//!
-//! Other peers may look at the same block meanwhile, so this must agree with [`Copies::of`] and with the plan for pieces.
+//! Foresees how a block is counted while one of its places is down. Pure.
 
 use std::collections::BTreeSet;
 
 use torus_blockstore::{ErasureCode, PeerId, Seal};
 
-use super::redundancy::Copies;
-use crate::service::forecast::Forecast;
-
-#[derive(Clone, Debug)]
-pub(super) struct Prospect {
-    pub(super) complete: Copies,
-    /// For each place but that of this peer.
-    pub(super) without: Vec<(PeerId, Copies)>,
-    has_shared_host: bool,
-}
+use super::redundancy::{Copies, steward_among};
+use crate::service::forecast::Prospect;
 
 impl Prospect {
-    /// `places` are in the order of the ring, and on so many `hosts`. `elsewhere` are the peers on other hosts.
+    /// For a copy of `size` bytes. `places` are in the order of the ring, and on so many `hosts`. `elsewhere` are the peers
+    /// on other hosts.
     pub(super) fn of_copy(
         this_peer: PeerId,
+        size: u32,
         places: &[PeerId],
         hosts: usize,
         elsewhere: &BTreeSet<PeerId>,
     ) -> Self {
-        let copies = |down: Option<PeerId>| {
-            let holders = || places.iter().filter(move |peer| Some(**peer) != down);
-            Copies {
-                live: holders().count(),
-                wanted: places.len(),
-                missing: down.iter().count(),
-                is_counted: holders().next() == Some(&this_peer),
-                is_on_one_host: places.len() > 1
-                    && !elsewhere.is_empty()
-                    && !holders().any(|peer| elsewhere.contains(peer)),
-                is_coded: false,
-            }
+        let count = |down: Option<PeerId>| {
+            let holders = places.iter().copied().filter(|peer| Some(*peer) != down);
+            Copies::on(this_peer, holders, places, elsewhere).count(size)
         };
         let others = places.iter().filter(|peer| **peer != this_peer);
-        let without = others.map(|peer| (*peer, copies(Some(*peer)))).collect();
-        Self { complete: copies(None), without, has_shared_host: hosts < places.len() }
+        let without = others.map(|peer| (*peer, count(Some(*peer)))).collect();
+        Self { complete: count(None), without, has_shared_host: hosts < places.len() }
     }
 
-    /// `places` are in the order of the pieces. `None` unless each has a host of its own.
+    /// For a piece of `size` bytes. `places` are in the order of the pieces. `None` unless each has a host of its own.
     pub(super) fn of_piece(
         this_peer: PeerId,
+        size: u32,
         (code, seal): (ErasureCode, Seal),
         places: &[PeerId],
         hosts: usize,
@@ -53,19 +37,15 @@ impl Prospect {
         let complete = Copies::of_complete(code, places.first() == Some(&this_peer));
         let rank = places.iter().filter(|peer| **peer < this_peer).count();
         let without = |&down: &PeerId| {
-            // The steward counts the block.
             let is_counted =
-                rank - usize::from(down < this_peer) == seal.crc as usize % (places.len() - 1);
+                rank - usize::from(down < this_peer) == steward_among(places.len() - 1, seal);
             let live = code.parity();
-            (down, Copies { live, missing: 1, is_counted, is_on_one_host: live == 1, ..complete })
+            let copies =
+                Copies { live, missing: 1, is_counted, is_on_one_host: live == 1, ..complete };
+            (down, copies.count(size))
         };
         let without = places.iter().filter(|peer| **peer != this_peer).map(without).collect();
-        (hosts == code.width()).then_some(Self { complete, without, has_shared_host: false })
-    }
-
-    /// The copies or pieces have `size` bytes.
-    pub(super) fn add_to(&self, forecast: &mut Forecast, size: u32) {
-        let without = self.without.iter().map(|(peer, copies)| (*peer, copies.count(size)));
-        forecast.add(self.complete.count(size), without, self.has_shared_host);
+        let prospect = Self { complete: complete.count(size), without, has_shared_host: false };
+        (hosts == code.width()).then_some(prospect)
     }
 }

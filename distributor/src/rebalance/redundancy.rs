@@ -46,19 +46,29 @@ impl Copies {
         // Not counted while its seal is in transit. If that never arrives, the writer moves on, and it counts.
         let is_open = |peer| replies.get(peer) == Some(&RemoteCopy::Unsealed { is_open: true });
         let awaits_seal = *is_being_written && targets.iter().any(is_open);
-        let has = |peer: &PeerId| {
-            *peer == this_peer || replies.get(peer) == Some(&RemoteCopy::Sealed(seal))
-        };
-        let holders = || replies.keys().chain([&this_peer]).filter(|peer| has(peer));
-        let first = targets.iter().find(|peer| has(peer)).or_else(|| holders().min());
+        let others = replies.iter().filter(|(_, copy)| **copy == RemoteCopy::Sealed(seal));
+        let holders = others.map(|(peer, _)| *peer).chain([this_peer]);
+        let copies = Self::on(this_peer, holders, targets, elsewhere);
+        Self { is_counted: copies.is_counted && !awaits_seal, ..copies }
+    }
+
+    /// The copies of a block that the `holders` have, and the `targets` should have.
+    pub(super) fn on(
+        this_peer: PeerId,
+        holders: impl Iterator<Item = PeerId> + Clone,
+        targets: &[PeerId],
+        elsewhere: &BTreeSet<PeerId>,
+    ) -> Self {
+        let has = |peer: &PeerId| holders.clone().any(|holder| holder == *peer);
+        let first = targets.iter().copied().find(has).or_else(|| holders.clone().min());
         Self {
-            live: holders().count(),
+            live: holders.clone().count(),
             wanted: targets.len(),
             missing: targets.iter().filter(|peer| !has(peer)).count(),
-            is_counted: first == Some(&this_peer) && !awaits_seal,
+            is_counted: first == Some(this_peer),
             is_on_one_host: targets.len() > 1
                 && !elsewhere.is_empty()
-                && !holders().any(|peer| elsewhere.contains(peer)),
+                && !holders.clone().any(|peer| elsewhere.contains(&peer)),
             is_coded: false,
         }
     }
@@ -120,6 +130,11 @@ impl Redundancy {
     }
 }
 
+/// Which of so many equally suited holders of parts, in the order of their IDs, works for a block and counts it.
+pub(super) fn steward_among(holders: usize, seal: Seal) -> usize {
+    seal.crc as usize % holders
+}
+
 fn column(copies: usize) -> usize {
     copies.clamp(1, 4) - 1
 }
@@ -132,8 +147,7 @@ mod tests {
     use proptest::sample::subsequence;
 
     use super::*;
-    use crate::rebalance::prospect::Prospect;
-    use crate::service::forecast::Forecast;
+    use crate::service::forecast::{Forecast, Prospect};
 
     fn peer(number: u128) -> PeerId {
         PeerId::decode(number.to_be_bytes())
@@ -261,7 +275,7 @@ mod tests {
             let (seal, elsewhere) = (Seal { length: 5, crc: 7 }, (3..8).map(peer).collect());
             let (mut forecast, mut counted) = (Forecast::default(), Count::default());
             for places in blocks.into_iter().map(|it| Vec::from_iter(it.into_iter().map(peer))) {
-                Prospect::of_copy(peer(1), &places, hosts(&places), &elsewhere).add_to(&mut forecast, 5);
+                forecast.add(&Prospect::of_copy(peer(1), 5, &places, hosts(&places), &elsewhere));
                 let up = places.iter().filter(|it| **it != peer(1) && !down.contains(it));
                 let replies = up.map(|it| (*it, RemoteCopy::Sealed(seal))).collect();
                 counted.add(&Copies::of(peer(1), seal, &placed_on(places), &replies, &elsewhere).count(5));

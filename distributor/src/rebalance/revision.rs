@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 
 use futures::{FutureExt, StreamExt, stream};
-use torus_blockstore::{BlockIndex, BlockKind, BlockRef, INodeIndex, PeerId, Piece};
+use torus_blockstore::PeerId;
 
 use super::comparison::{ask, covers, equal_ranges};
 use super::context::Context;
 use crate::service::StoreService;
+use crate::service::listing::{first_in, last_in};
 use crate::service::spans::Span;
 use crate::service::survey::Survey;
 use crate::{Digest, DigestQuery, NameRange, Placer};
@@ -30,10 +31,9 @@ pub(super) async fn revise(
     changed: &BTreeSet<PeerId>,
 ) {
     let survey = &context.service.survey;
-    let mut down: BTreeSet<_> =
-        context.others().into_iter().filter(|peer| !up.contains(peer)).collect();
-    let returned =
-        context.others().into_iter().filter(|it| up.contains(it) && changed.contains(it));
+    let (running, mut down): (BTreeSet<_>, _) =
+        context.others().into_iter().partition(|peer| up.contains(peer));
+    let returned = running.intersection(changed).copied();
     let prove = |peer| unproven(context, ring, peer).map(move |spans| (peer, spans)).boxed();
     let mut proofs = stream::iter(Vec::from_iter(returned.map(prove))).buffered(PEERS_AT_ONCE);
     while let Some((peer, unproven)) = proofs.next().await {
@@ -59,8 +59,7 @@ async fn unproven(context: &Context, ring: &Placer, peer: PeerId) -> Option<Vec<
     let volumes = pieces.chunk_by(|one, other| one.first.volume == other.first.volume);
     let volumes = Vec::from_iter(volumes.filter_map(|spans| {
         let first = spans.first()?.first;
-        let (kind, inode) = (BlockKind::Piece(Piece::all().max()?), INodeIndex(u64::MAX));
-        let last = BlockRef { kind, inode, index: BlockIndex(u64::MAX), ..first };
+        let last = last_in(first.volume)?;
         Some(Span { first, last, value: spans.iter().map(|span| span.value).sum() })
     }));
     let ask = |ranges| {
@@ -71,7 +70,7 @@ async fn unproven(context: &Context, ring: &Placer, peer: PeerId) -> Option<Vec<
         let mut after = None;
         for spans in spans.chunks(at_once) {
             let (first, last) = (spans.first()?.first, spans.last()?.last);
-            let after = after.replace(last).unwrap_or_else(|| start_of_volume(first));
+            let after = after.replace(last).unwrap_or_else(|| first_in(first.volume));
             // Nothing has to be proven for blocks that the peer has no part of.
             let shared = || spans.iter().filter(|span| span.value.copies > 0);
             if shared().next().is_some() {
@@ -97,8 +96,4 @@ async fn shared_with(context: &Context, peer: PeerId) -> Option<Vec<Span<Digest>
             more => spans.extend(more),
         }
     }
-}
-
-fn start_of_volume(name: BlockRef) -> BlockRef {
-    BlockRef { kind: BlockKind::Data, inode: INodeIndex(0), index: BlockIndex(0), ..name }
 }

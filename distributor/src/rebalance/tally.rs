@@ -9,10 +9,9 @@ use tokio::time::Instant;
 use torus_blockstore::BlockRef;
 
 use super::plan::LocalCopy;
-use super::prospect::Prospect;
 use super::redundancy::Copies;
 use crate::service::StoreService;
-use crate::service::forecast::Count;
+use crate::service::forecast::{Count, Prospect};
 
 /// The result of a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -156,9 +155,7 @@ impl<'a> Tally<'a> {
         }
         self.count.add(&count);
         if finding.is_right {
-            let foresee =
-                finding.prospect.as_ref().map(|it| move |all: &mut _| it.add_to(all, size));
-            self.service.survey.lock().confirm(name, &count, foresee);
+            self.service.survey.lock().confirm(name, &count, finding.prospect.as_ref());
         }
         self.to_move += moves as u64 + u64::from(local != LocalCopy::Keep);
         self.rounds.extend((moves > 0).then_some(Round::Copy(copies.margin())));

@@ -3,6 +3,7 @@
 
 mod away;
 mod codes;
+mod counting;
 mod counts;
 mod deletions;
 mod digests;

@@ -16,6 +16,16 @@ pub(crate) struct Count {
     pub(crate) on_one_host: u64,
 }
 
+/// How one block is counted while all its places have it, and while one of them is down.
+#[derive(Clone, Debug)]
+pub(crate) struct Prospect {
+    pub(crate) complete: Count,
+    /// For each place but that of this peer.
+    pub(crate) without: Vec<(PeerId, Count)>,
+    /// Whether two of its places are on one host.
+    pub(crate) has_shared_host: bool,
+}
+
 /// For the blocks of one [span](super::spans).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Forecast {
@@ -49,16 +59,11 @@ impl Count {
 }
 
 impl Forecast {
-    /// Adds one block: its count when it is `complete`, and `without` each of the other peers that it has.
-    pub(crate) fn add(
-        &mut self,
-        mut complete: Count,
-        without: impl Iterator<Item = (PeerId, Count)>,
-        has_shared_host: bool,
-    ) {
+    pub(crate) fn add(&mut self, prospect: &Prospect) {
+        let mut complete = prospect.complete;
         self.complete.add(&complete);
-        self.has_shared_host |= has_shared_host;
-        for (peer, mut count) in without {
+        self.has_shared_host |= prospect.has_shared_host;
+        for (peer, mut count) in prospect.without.iter().copied() {
             let at = self.position(peer).unwrap_or_else(|at| {
                 self.changes.reserve_exact(1);
                 self.changes.insert(at, (peer, Change::default()));

@@ -43,6 +43,11 @@ fn last_before(volume: VolumeId) -> Option<BlockRef> {
     last_in(VolumeId::new(volume.get() - 1)?)
 }
 
+/// The smallest possible name in `volume`.
+pub(crate) fn first_in(volume: VolumeId) -> BlockRef {
+    BlockRef { volume, kind: BlockKind::Data, inode: INodeIndex(0), index: BlockIndex(0) }
+}
+
 /// The largest possible name in `volume`.
 pub(crate) fn last_in(volume: VolumeId) -> Option<BlockRef> {
     Some(last_of(volume, BlockKind::Piece(Piece::all().last()?)))

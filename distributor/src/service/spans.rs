@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use torus_blockstore::{BlockRef, BlockStore, VolumeId};
 
+use super::listing::{first_in, last_in};
+
 /// The most blocks in a span.
 pub(crate) const SPAN: usize = 512;
 
@@ -88,7 +90,10 @@ impl<T: Clone> Spans<T> {
 
     /// Forgets the blocks of these volumes, which may have other places now.
     pub(crate) fn forget_volumes(&mut self, volumes: &BTreeSet<VolumeId>) {
-        self.by_last
-            .retain(|_, span| volumes.range(span.first.volume..=span.last.volume).next().is_none());
+        for &volume in volumes {
+            if let Some(last) = last_in(volume) {
+                self.forget_all(first_in(volume), last);
+            }
+        }
     }
 }

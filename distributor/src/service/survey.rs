@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use torus_blockstore::{BlockRef, BlockStore, PeerId};
 
-use super::forecast::{Count, Forecast};
+use super::forecast::{Count, Forecast, Prospect};
 use super::spans::{SPAN, Span, Spans};
 
 /// A span with more doubtful blocks is not kept. That limits the memory to a few bytes per block.
@@ -47,19 +47,14 @@ impl Survey {
         })
     }
 
-    /// Records that nothing is to be done for a doubtful block. `foresee` adds it to the forecast of its span.
-    pub(crate) fn confirm(
-        &mut self,
-        name: BlockRef,
-        count: &Count,
-        foresee: Option<impl FnOnce(&mut Forecast)>,
-    ) {
+    /// Records that nothing is to be done for a doubtful block. Without a `prospect`, its span has no forecast.
+    pub(crate) fn confirm(&mut self, name: BlockRef, count: &Count, prospect: Option<&Prospect>) {
         if let Some(span) = self.around(name)
             && span.value.doubtful.remove(&name)
         {
             span.value.count.add(count);
-            match (foresee, &mut span.value.forecast) {
-                (Some(foresee), Some(forecast)) => foresee(Arc::make_mut(forecast)),
+            match (prospect, &mut span.value.forecast) {
+                (Some(prospect), Some(forecast)) => Arc::make_mut(forecast).add(prospect),
                 (_, forecast) => *forecast = None,
             }
         }
@@ -102,11 +97,7 @@ mod tests {
             looked_at += span.doubtful.len();
             sum += span.count.on_one_host + span.doubtful.len() as u64;
             for name in span.doubtful.into_iter().filter(|it| !wrong(it.index.0)) {
-                survey.confirm(
-                    name,
-                    &Count { on_one_host: 1, ..Count::default() },
-                    Some(|_: &mut _| ()),
-                );
+                survey.confirm(name, &Count { on_one_host: 1, ..Count::default() }, None);
             }
             survey.trim(&[last]);
         }

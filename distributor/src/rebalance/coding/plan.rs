@@ -13,7 +13,7 @@ use torus_blockstore::{BlockRef, PeerId, Seal};
 use crate::Usage;
 use crate::parts::{Part, Parts, are_enough, readable_codes};
 use crate::rebalance::push::Urgency;
-use crate::rebalance::redundancy::Copies;
+use crate::rebalance::redundancy::{Copies, steward_among};
 use crate::rebalance::targets::{Goal, Relief};
 
 /// The upper limit of a margin. No code survives this many failures.
@@ -272,7 +272,7 @@ impl<'a> Block<'a> {
         let mut equal: Vec<Part> =
             self.sources.iter().copied().filter(|part| rank(part) == best).collect();
         equal.sort_by_key(|part| (part.peer, part.name));
-        Some(equal[self.seal.crc as usize % equal.len()])
+        Some(equal[steward_among(equal.len(), self.seal)])
     }
 
     fn is_up(&self, peer: PeerId) -> bool {

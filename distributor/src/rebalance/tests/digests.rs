@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use torus_blockstore::ErasureCode;
 use torus_metadata_core::{Coding, VolumeSetting};
 
+use super::counting::Counting;
 use super::*;
 use crate::erasure::cut;
 use crate::testing::noise;
-use crate::{
-    Digest, DigestQuery, HealthMap, NameRange, PeerFuture, Redundancy, Refusal, StateQuery, Usage,
-};
+use crate::{Digest, DigestQuery, NameRange, Redundancy, Refusal};
 
 const BLOCKS: u64 = 3000;
 
@@ -20,30 +19,6 @@ struct Site {
     daemons: [Option<Rebalancer>; 4],
     /// By each daemon.
     asked: [Arc<AtomicUsize>; 4],
-}
-
-/// Counts the blocks about which peers are asked.
-struct Counting(TcpPeers, Arc<AtomicUsize>);
-
-impl Peers for Counting {
-    fn request(&self, peer: PeerId, request: Request) -> PeerFuture {
-        if let Request::State(StateQuery { blocks, .. }) | Request::Parts(blocks) = &request {
-            self.1.fetch_add(blocks.len(), Ordering::Relaxed);
-        }
-        self.0.request(peer, request)
-    }
-
-    fn local(&self) -> Option<PeerId> {
-        self.0.local()
-    }
-
-    fn health(&self) -> tokio::sync::watch::Receiver<HealthMap> {
-        self.0.health()
-    }
-
-    fn usage(&self, peer: PeerId) -> Option<Usage> {
-        self.0.usage(peer)
-    }
 }
 
 impl Site {
@@ -69,7 +44,14 @@ impl Site {
         let server = &nodes[index].server;
         let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), view.peers());
         eventually("the peers are up", || nodes.iter().all(|node| peers.is_up(node.peer))).await;
-        let peers = Arc::new(Counting(peers, Arc::clone(&self.asked[index])));
+        let asked = Arc::clone(&self.asked[index]);
+        let count_parts = move |request: &Request| {
+            if let Request::Parts(blocks) = request {
+                asked.fetch_add(blocks.len(), Ordering::Relaxed);
+            }
+            true
+        };
+        let peers = Arc::new(Counting::new(peers, Arc::clone(&self.asked[index]), count_parts));
         self.daemons[index] =
             Some(Rebalancer::start(server, peers, metadata.clone(), view.clone()));
     }

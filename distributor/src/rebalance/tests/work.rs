@@ -2,51 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::counting::Counting;
 use super::*;
-use crate::{HealthMap, PeerError, PeerFuture, Usage};
-
-/// Counts the blocks whose state is asked for. The first two copies that are sent get lost.
-struct Counting {
-    peers: TcpPeers,
-    asked: AtomicUsize,
-    sent: AtomicUsize,
-    /// Runs before each question but the first.
-    meanwhile: Box<dyn Fn() + Send + Sync>,
-    lack: Lack,
-}
-
-impl Peers for Counting {
-    fn request(&self, peer: PeerId, request: Request) -> PeerFuture {
-        match &request {
-            Request::State(query) => {
-                if self.asked.load(Ordering::Relaxed) > 0 {
-                    (self.meanwhile)();
-                }
-                _ = self.asked.fetch_add(query.blocks.len(), Ordering::Relaxed)
-            }
-            Request::Seal { .. } | Request::Put { .. } if self.lack == Lack::Seal => {
-                return Box::pin(async { Err(PeerError::NoReply) });
-            }
-            Request::Put { .. } if self.sent.fetch_add(1, Ordering::Relaxed) < 2 => {
-                return Box::pin(async { Err(PeerError::NoReply) });
-            }
-            _ => {}
-        }
-        self.peers.request(peer, request)
-    }
-
-    fn local(&self) -> Option<PeerId> {
-        self.peers.local()
-    }
-
-    fn health(&self) -> tokio::sync::watch::Receiver<HealthMap> {
-        self.peers.health()
-    }
-
-    fn usage(&self, peer: PeerId) -> Option<Usage> {
-        self.peers.usage(peer)
-    }
-}
 
 /// What a block lacks on its second peer. A late copy arrives after the first question.
 #[derive(Clone, Copy, PartialEq)]
@@ -64,7 +21,7 @@ async fn hundred_blocks() -> Cluster {
     cluster
 }
 
-/// Takes something from one block, and starts the passes of the first peer.
+/// Takes something from one block, and starts the passes of the first peer. The first two copies that it sends get lost.
 async fn start(cluster: &Cluster, lack: Lack) -> (Arc<Counting>, Rebalancer) {
     let store = Arc::clone(&cluster.nodes[1].store);
     let Some(torus_blockstore::BlockState::Sealed(seal)) = store.state(block(7)) else { panic!() };
@@ -81,13 +38,17 @@ async fn start(cluster: &Cluster, lack: Lack) -> (Arc<Counting>, Rebalancer) {
     let server = &cluster.nodes[0].server;
     let peers = TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(server.clone()), cluster.view.peers());
     eventually("the other peer is up", || peers.is_up(peer(2))).await;
-    let peers = Arc::new(Counting {
-        peers,
-        asked: 0.into(),
-        sent: 0.into(),
-        meanwhile: Box::new(meanwhile),
-        lack,
-    });
+    let [questions, sent] = [0, 0].map(AtomicUsize::new);
+    let is_delivered = move |request: &Request| match request {
+        Request::State(_) if questions.fetch_add(1, Ordering::Relaxed) > 0 => {
+            meanwhile();
+            true
+        }
+        Request::Seal { .. } | Request::Put { .. } if lack == Lack::Seal => false,
+        Request::Put { .. } => sent.fetch_add(1, Ordering::Relaxed) >= 2,
+        _ => true,
+    };
+    let peers = Arc::new(Counting::new(peers, Arc::default(), is_delivered));
     let rebalancer =
         Rebalancer::start(server, peers.clone(), cluster.metadata.clone(), cluster.view.clone());
     (peers, rebalancer)

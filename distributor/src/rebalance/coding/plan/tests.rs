@@ -4,7 +4,7 @@ use expect_test::{Expect, expect};
 use torus_blockstore::{ErasureCode, Geometry};
 
 use super::*;
-use crate::rebalance::prospect::Prospect;
+use crate::service::forecast::Prospect;
 use crate::testing::{block, peer};
 
 const SEAL: Seal = Seal { length: 60_000, crc: 0 };
@@ -243,10 +243,11 @@ fn the_prospect_of_a_piece_is_what_the_plan_will_find() {
             }
         };
         for own in goal.parts(seal) {
-            let prospect = Prospect::of_piece(own.peer, (code, seal), peers, peers.len()).unwrap();
-            assert_eq!(prospect.complete, planned(own, None));
-            for (down, copies) in prospect.without {
-                assert_eq!(copies, planned(own, Some(down)), "{own:?} without {down}");
+            let prospect =
+                Prospect::of_piece(own.peer, 5, (code, seal), peers, peers.len()).unwrap();
+            assert_eq!(prospect.complete, planned(own, None).count(5));
+            for (down, count) in prospect.without {
+                assert_eq!(count, planned(own, Some(down)).count(5), "{own:?} without {down}");
             }
         }
     }
