@@ -8,8 +8,8 @@ use std::time::Duration;
 use std::{env, fs, io, thread};
 
 use torus_tests::{
-    Cluster, ClusterOptions, Cost, Meter, NbdClient, PAGE, Process, Stopwatch, free_port,
-    memory_mib, run, wait_until,
+    Cluster, Cost, Meter, NbdClient, PAGE, Process, Stopwatch, free_port, memory_mib, run,
+    wait_until,
 };
 
 const BOUND: Duration = Duration::from_secs(900);
@@ -26,13 +26,6 @@ fn main() {
     }
 }
 
-fn three_hosts(size: &'static str) -> Cluster {
-    let mut cluster = Cluster::bare(size);
-    (1..=3).for_each(|host| _ = cluster.add_daemon_on(host, &[]));
-    cluster.form(&ClusterOptions { init: &["--block-size", "64KiB"], ..Default::default() });
-    cluster
-}
-
 fn variable(name: &str) -> String {
     env::var(name).expect("bench/scale sets it")
 }
@@ -47,7 +40,7 @@ fn copies() {
     {
         println!("{} copies", 3 * blocks);
         let mut meter = Meter::in_new_network();
-        let mut cluster = three_hosts("128MiB");
+        let mut cluster = Cluster::of_small_blocks(3, "128MiB");
         cluster.create_volume("first", "1MiB");
         cluster.create_volume("empty", "1MiB");
         (0..3).for_each(|index| cluster.stop(index));
@@ -106,7 +99,7 @@ fn restart(cluster: &mut Cluster, meter: &Meter, index: usize) {
 }
 
 fn herds() {
-    let mut cluster = three_hosts("1GiB");
+    let mut cluster = Cluster::of_small_blocks(3, "1GiB");
     let names = Vec::from_iter((0..HERD).map(|number| format!("guest{number}")));
     names.iter().for_each(|name| cluster.create_volume(name, "1GiB"));
     cluster.create_volume("bystander", "1GiB");
@@ -210,7 +203,7 @@ fn commit(disk: &mut NbdClient) -> Duration {
 
 fn chains() {
     let meter = Meter::in_new_network();
-    let (mut cluster, port) = (three_hosts("1GiB"), free_port());
+    let (mut cluster, port) = (Cluster::of_small_blocks(3, "1GiB"), free_port());
     cluster.pause_worker("network");
     cluster.create_volume("clone0", "1GiB");
     let _server = serve(&mut cluster, port);

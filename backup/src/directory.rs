@@ -21,13 +21,12 @@ impl Store {
         folder: &str,
         names: Option<&BTreeSet<String>>,
     ) -> Result<()> {
-        let name = self.announcement(folder, names);
+        let (name, new) = (self.announcement(folder, names), self.filter_of_all(names));
         if matches!(self.get::<()>(&name).await, Ok(Some(()))) {
             return Ok(());
         }
         let is_outdated = |former: &String| {
-            let pair = parse(former).zip(parse(&name));
-            pair.is_some_and(|((of, former), (_, new))| of == folder && former & !new == 0)
+            parse(former).is_some_and(|(of, former)| of == folder && former & !new == 0)
         };
         let outdated = self.entries_up_to(LABEL).await?.into_iter().filter(is_outdated);
         // Filters add up, and a store that refuses this deletion refuses that of the new object too.
@@ -39,9 +38,7 @@ impl Store {
 
     /// The name of the object that records this.
     pub(crate) fn announcement(&self, folder: &str, names: Option<&BTreeSet<String>>) -> String {
-        let of_all =
-            |names: &BTreeSet<String>| names.iter().fold(0, |all, it| all | self.filter(it));
-        format!("{PREFIX}{folder}-{:016x}", names.map_or(u64::MAX, of_all))
+        format!("{PREFIX}{folder}-{:016x}", self.filter_of_all(names))
     }
 
     /// The folders that may have a backup of a volume with one of these names, and those of `others` that exist.
@@ -62,6 +59,10 @@ impl Store {
         };
         let folders = entries.iter().filter_map(|it| it.strip_prefix("index/")?.strip_suffix('/'));
         Ok(folders.filter(may_match).map(str::to_owned).collect())
+    }
+
+    fn filter_of_all(&self, names: Option<&BTreeSet<String>>) -> u64 {
+        names.map_or(u64::MAX, |names| names.iter().fold(0, |all, it| all | self.filter(it)))
     }
 
     fn filter(&self, name: &str) -> u64 {

@@ -102,7 +102,7 @@ impl Tally {
             && is_as_safe(&placed.copies))
             || ErasureCode::ALL.into_iter().any(has_all);
         if is_complete {
-            self.margin = Some(margin.weakest(self.margin.unwrap_or(margin)));
+            self.lower_margin(Some(margin));
             self.holders.extend(held.iter().map(|(peer, _)| peer));
         }
         is_complete

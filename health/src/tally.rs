@@ -34,9 +34,13 @@ impl Tally {
         for (health, blocks) in &other.flawed {
             self.flawed.entry(health.clone()).or_default().extend(blocks.iter());
         }
-        self.margin = self.margin.into_iter().chain(other.margin).reduce(Margin::weakest);
+        self.lower_margin(other.margin);
         self.holders.extend(&other.holders);
         self.remains.extend(&other.remains);
         self.is_moving |= other.is_moving;
+    }
+
+    pub(crate) fn lower_margin(&mut self, to: Option<Margin>) {
+        self.margin = self.margin.into_iter().chain(to).reduce(Margin::weakest);
     }
 }

@@ -104,6 +104,14 @@ impl Cluster {
         cluster
     }
 
+    /// A cluster with a daemon of `size` on each of so many hosts, and with the smallest blocks, so that many are cheap.
+    pub fn of_small_blocks(hosts: u8, size: &'static str) -> Self {
+        let mut cluster = Self::bare(size);
+        (1..=hosts).for_each(|host| _ = cluster.add_daemon_on(host, &[]));
+        cluster.form(&ClusterOptions { init: &["--block-size", "64KiB"], ..Default::default() });
+        cluster
+    }
+
     /// A cluster without daemons.
     #[track_caller]
     pub fn bare(size: &'static str) -> Self {

@@ -53,15 +53,15 @@ pub async fn describe(
     metadata: &Metadata,
 ) -> Result<Option<LossRecord>, Failure> {
     let Some(loss) = volume.loss() else { return Ok(None) };
-    let series = match cluster.tables().await?.all::<Series>().await.map_err(Failure::from) {
-        Err(failure) if failure.code() == Code::Forbidden => Vec::new(),
-        read => read?,
-    };
-    let mut backups = Vec::new();
+    let (tables, mut backups) = (cluster.tables().await?, Vec::new());
     for owner in [volume].into_iter().chain(metadata.ancestors(volume)) {
-        for series in series.iter().map(|row| &row.value) {
-            let found = series.snapshot_in(owner).zip(series.last.as_ref());
-            backups.extend(found.map(|(snapshot, last)| (owner, snapshot.id, last, &series.store)));
+        let rows = match tables.about::<Series>(Some(owner.id)).await.map_err(Failure::from) {
+            Err(failure) if failure.code() == Code::Forbidden => break,
+            read => read?,
+        };
+        for series in rows.into_iter().map(|row| row.value) {
+            let found = series.snapshot_in(owner).map(|snapshot| snapshot.id).zip(series.last);
+            backups.extend(found.map(|(snapshot, last)| (owner, snapshot, last, series.store)));
         }
     }
     let mut ranges = Vec::new();
@@ -82,7 +82,7 @@ pub async fn describe(
                     .then_some(range.bytes),
                 backup: newest
                     .map(|(owner, _, last, _)| format!("{}@{}", owner.name, last.point.name)),
-                store: newest.map(|(.., store)| (*store).clone()),
+                store: newest.map(|(.., store)| store.clone()),
             });
         }
     }

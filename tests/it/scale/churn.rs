@@ -15,6 +15,7 @@ const AUDIT_ENTRY_BYTES: usize = 400;
 /// What a process holds.
 #[derive(Clone, Copy, Debug)]
 struct Held {
+    is_daemon: bool,
     descriptors: usize,
     /// In the data directory of a daemon.
     files: usize,
@@ -44,7 +45,7 @@ fn nothing_piles_up() {
     let audit_mib = (entries * AUDIT_ENTRY_BYTES) >> 20;
     let after = wait_until("the programs hold no more than before", BOUND, || {
         let is_flat = |(before, now): (&Held, &Held)| {
-            let trail_mib = if now.files > 0 { audit_mib } else { 0 };
+            let trail_mib = if now.is_daemon { audit_mib } else { 0 };
             now.descriptors <= before.descriptors + BATCH / 2
                 && now.files <= before.files + BATCH / 2
                 && (!is_full_size || now.memory_mib <= before.memory_mib * 9 / 8 + trail_mib)
@@ -87,6 +88,7 @@ fn cycle(cluster: &Cluster, port: u16) {
 impl Held {
     fn of(pid: u32, data_dir: Option<&Path>) -> Self {
         Self {
+            is_daemon: data_dir.is_some(),
             descriptors: fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count(),
             files: data_dir.map_or(0, files_in),
             memory_mib: memory_mib(pid),

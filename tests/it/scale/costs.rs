@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use torus_tests::{Cluster, ClusterOptions, Cost, Meter, wait_until};
+use torus_tests::{Cluster, Cost, Meter, wait_until};
 
 use crate::copies::Nas;
 
@@ -149,17 +149,13 @@ impl Site {
     fn start(direction: Direction, size: usize) -> Self {
         let (mut meter, nas) = (Meter::in_new_network(), Nas::new());
         let mebibytes = if direction == Direction::Blocks { size / BLOCKS_PER_MIB } else { 0 };
-        let mut cluster = Cluster::bare(if mebibytes > 700 {
-            "3GiB"
-        } else if mebibytes > 0 {
-            "1GiB"
-        } else {
-            "128MiB"
-        });
-        for host in 1..=if direction == Direction::Peers { size } else { 3 } {
-            cluster.add_daemon_on(host.try_into().unwrap(), &[]);
-        }
-        cluster.form(&ClusterOptions { init: &["--block-size", "64KiB"], ..Default::default() });
+        let hosts = if direction == Direction::Peers { size.try_into().unwrap() } else { 3 };
+        let space = match mebibytes {
+            0 => "128MiB",
+            1..=700 => "1GiB",
+            _ => "3GiB",
+        };
+        let mut cluster = Cluster::of_small_blocks(hosts, space);
         // Its probes would be most of the bytes.
         cluster.pause_worker("network");
         cluster.fill("db", 1, "d");
