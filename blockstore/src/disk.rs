@@ -16,12 +16,16 @@ use std::path::Path;
 
 mod direct;
 mod os;
+mod ring;
 #[cfg(any(test, feature = "sim"))]
 mod sim;
+mod uncached;
 
 pub use os::OsDisk;
+pub use ring::ReadRing;
 #[cfg(any(test, feature = "sim"))]
 pub use sim::{Fault, SilentWriteFault, SimCounts, SimDisk};
+pub use uncached::{DirectFile, Extent};
 
 /// A file system.
 pub trait Disk: Send + Sync + 'static {
@@ -122,6 +126,11 @@ pub trait DiskFile: Send + Sync {
     /// Like [`read_at`](Self::read_at), for large reads. Bypasses the page cache where possible.
     fn read_direct_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         self.read_at(offset, buffer)
+    }
+
+    /// Opens the file for [`ReadRing`]s. The error says why that is not possible.
+    fn for_direct_reads(&self) -> io::Result<DirectFile> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Makes content and length durable (`fdatasync`). After an error, everything written since the

@@ -34,7 +34,7 @@ mod temp;
 pub use code::{CodeError, ErasureCode, Piece};
 pub use custodian::Custodian;
 pub use data_file::DataFile;
-pub use disk::{DirLock, Disk, DiskFile, Inode, Mapping, OsDisk};
+pub use disk::{DirLock, DirectFile, Disk, DiskFile, Extent, Inode, Mapping, OsDisk, ReadRing};
 #[cfg(any(test, feature = "sim"))]
 pub use disk::{Fault, SilentWriteFault, SimCounts, SimDisk};
 pub use encoding::uuid_bytes;

@@ -26,7 +26,10 @@ use crate::ScrubPosition;
 use crate::disk::DiskFile;
 use crate::store::{LARGE_TRANSFER, check_append, check_crc, check_seal, checked_end, readable};
 use crate::superblock::StoreFormat;
-use crate::{BlockRef, BlockState, BlockStore, Error, Geometry, PeerIdentity, Seal, joined_crc};
+use crate::{
+    BlockRef, BlockState, BlockStore, ByteRange, DirectFile, Error, Extent, Geometry, PeerIdentity,
+    Seal, joined_crc,
+};
 
 mod blocks;
 mod cells;
@@ -389,6 +392,17 @@ impl BlockStore for Mfile {
             self.data.read_at(position, buffer).map(|()| true)
         })?;
         Ok(())
+    }
+
+    fn for_direct_reads(&self) -> io::Result<DirectFile> {
+        self.data.for_direct_reads()
+    }
+
+    fn extent(&self, block: BlockRef, ByteRange { offset, length }: ByteRange) -> Option<Extent> {
+        let Entry { slot, state, stamp, .. } = self.lock().index.get(block)?;
+        let is_there = state != BlockState::Unsettled
+            && offset.checked_add(length)? <= readable(block, state, self.geometry.block_size);
+        is_there.then(|| Extent { position: self.position(slot, offset), length, stamp })
     }
 
     fn prefetch(&self, block: BlockRef, range: Range<u32>) {

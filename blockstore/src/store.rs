@@ -4,9 +4,17 @@
 //! checksum are fixed. Sealed blocks never change. All methods may be called from any thread, but
 //! only one caller at a time may append to a block.
 
+use std::io;
 use std::ops::Range;
 
-use crate::{BlockRef, Error};
+use crate::{BlockRef, DirectFile, Error, Extent};
+
+/// A range of a block, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ByteRange {
+    pub offset: u32,
+    pub length: u32,
+}
 
 /// The size of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +133,16 @@ pub trait BlockStore: Send + Sync + 'static {
     fn read_cached(&self, block: BlockRef, offset: u32, buffer: &mut [u8]) -> Result<bool, Error> {
         let _ = (block, offset, buffer);
         Ok(false)
+    }
+
+    /// Opens the data for [`ReadRing`](crate::ReadRing)s. The error says why that is not possible.
+    fn for_direct_reads(&self) -> io::Result<DirectFile> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "the store is not on a disk"))
+    }
+
+    /// Where a range of an open or sealed block is in that file. `None` if it has no such range.
+    fn extent(&self, _: BlockRef, _: ByteRange) -> Option<Extent> {
+        None
     }
 
     /// Starts to read a range of `block` into the cache, as far as it exists.

@@ -123,6 +123,7 @@ fn empty_store(global: &GlobalMetadata, memory: u64) -> Blocks {
         identity: Identity { cluster, peer: PeerId(Uuid::new_v4()) },
         store: Arc::new(Temp::new(Geometry { block_size, capacity_blocks })),
         fences: Arc::new(FenceTable::in_memory()),
+        reads_directly: false,
     }
 }
 

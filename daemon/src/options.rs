@@ -75,6 +75,9 @@ pub struct Options {
     /// Store blocks as soon as the daemon has joined, without 'torusctl peer add'.
     #[arg(long, env = "TORUS_AUTO_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
     pub auto_join: bool,
+    /// Read blocks with ordinary system calls through the page cache, even where io_uring and direct I/O are available.
+    #[arg(long, env = "TORUS_BUFFERED_READS", value_parser = clap::builder::BoolishValueParser::new())]
+    pub buffered_reads: bool,
     /// The failure domain of this host, such as rack-7 or room-1/rack-7. Copies of a block are stored in different
     /// zones. Blocks move when it is changed.
     #[arg(long, value_name = "ZONE", env = "TORUS_ZONE")]

@@ -31,6 +31,7 @@ pub(crate) struct StorageOptions {
     /// Bytes for blocks. `None`: the daemon only votes.
     pub(crate) size: Option<u64>,
     pub(crate) peer_options: PeerOptions,
+    pub(crate) has_buffered_reads: bool,
 }
 
 /// An open store.
@@ -38,6 +39,8 @@ pub(crate) struct Blocks {
     pub(crate) identity: Identity,
     pub(crate) store: Arc<dyn BlockStore>,
     pub(crate) fences: Arc<FenceTable>,
+    /// Whether to try [direct reads](PeerServer::read_directly).
+    pub(crate) reads_directly: bool,
 }
 
 /// The store, which may not be open yet.
@@ -96,7 +99,7 @@ impl Storage {
         own_metadata: Arc<dyn MetadataService>,
         data: &Handle,
     ) -> Result<(), Failure> {
-        let StorageOptions { custodian, size, peer_options } = options;
+        let StorageOptions { custodian, size, peer_options, has_buffered_reads } = options;
         let identity = custodian.identity();
         let metadata = self.view.service();
         let Some(size) = size else {
@@ -106,7 +109,10 @@ impl Storage {
         identity.check_cluster(cluster)?;
         let store_identity = Identity { cluster, peer: identity.peer() };
         match open_blocks(custodian, size, store_identity, metadata).await? {
-            Ok(blocks) => self.start(blocks, peer_options, own_metadata, data).await,
+            Ok(blocks) => {
+                let blocks = Blocks { reads_directly: !has_buffered_reads, ..blocks };
+                self.start(blocks, peer_options, own_metadata, data).await
+            }
             Err(error) if error.is_of_disk() => {
                 tracing::error!(
                     error = &error as &(dyn std::error::Error + 'static),
@@ -134,7 +140,7 @@ impl Storage {
         own_metadata: Arc<dyn MetadataService>,
         data: &Handle,
     ) -> Result<(), Failure> {
-        let Blocks { identity, store, fences } = blocks;
+        let Blocks { identity, store, fences, reads_directly } = blocks;
         let metadata = self.view.service();
         // Not on a data thread, which may wait for the disk.
         self.view.start();
@@ -145,6 +151,11 @@ impl Storage {
         let entered = data.enter();
         let server = PeerServer::start(identity, Arc::clone(&store), fences)?;
         server.service().hold_until_checked();
+        match reads_directly.then(|| server.read_directly()) {
+            Some(Ok(())) => tracing::info!("uncached reads use io_uring and direct I/O"),
+            Some(Err(why)) => tracing::info!(%why, "uncached reads use threads and the page cache"),
+            None => {}
+        }
         server.forward_within(self.view.clone());
         let peers: Arc<dyn Peers> = Arc::new(TcpPeers::start_for(
             Purpose::Repair,
@@ -299,7 +310,7 @@ async fn open_blocks(
         directory.bind_cluster(identity.cluster)?;
         custodian.add_store(Arc::clone(&fences));
         reservation::warn(&directory);
-        Ok(Blocks { identity, store, fences })
+        Ok(Blocks { identity, store, fences, reads_directly: true })
     });
     Ok(opened.await?)
 }

@@ -5,11 +5,12 @@
 //!   The first one of an epoch is [parked](parking) until its fence is durable.
 //! - One thread syncs the store. All replies that wait when a sync starts share it. Later requests
 //!   of the same connection continue in the meantime, and their replies can be sent earlier.
-//! - Cached reads run on the connection's task. Other reads, and all other requests that do disk
-//!   I/O, run on the blocking pool. Reads wait for their [turn](read_queue).
+//! - Cached reads run on the connection's task. Others wait for their [turn](read_queue), and are then [direct] if possible.
+//! - The remaining reads, and all other requests that do disk I/O, run on the blocking pool.
 
 mod access;
 mod connection;
+mod direct;
 mod forward;
 mod parking;
 mod read_queue;
@@ -20,6 +21,7 @@ mod tests;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 pub use connection::{ServeError, refuse};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -38,6 +40,7 @@ use uuid::Uuid;
 use crate::counters::Traffic;
 use crate::outbox::Outbox;
 use crate::server::connection::ReplyTo;
+use crate::server::direct::DirectReads;
 use crate::server::read_queue::{ReadQueue, Turn};
 use crate::server::syncer::{Syncer, Waiter};
 use crate::service::{Due, StoreService};
@@ -63,12 +66,27 @@ struct Inner {
     service: Arc<StoreService>,
     syncer: Syncer,
     reads: Mutex<ReadQueue<(Request, Responder)>>,
+    direct: OnceLock<DirectReads>,
     /// The view, for the addresses of the peers to which connections are forwarded.
     view: OnceLock<View>,
     runtime: Handle,
     traffic: [Arc<Traffic>; 2],
     /// Cancelled at shutdown, and when the store fails.
     stop: CancellationToken,
+}
+
+/// An uncached read whose turn has come.
+struct DiskRead {
+    request: Request,
+    responder: Responder,
+    turn: Turn,
+}
+
+impl DiskRead {
+    /// How many blocks it touches at most.
+    fn blocks(&self) -> u32 {
+        self.request.blocks_read().map_or(1, |(_, blocks)| blocks)
+    }
 }
 
 /// Receives the reply to a request.
@@ -93,8 +111,9 @@ impl PeerServer {
         let stop = service.failed().child_token();
         let traffic = Default::default();
         let reads = Mutex::new(ReadQueue::new());
-        let view = OnceLock::new();
-        let inner = Inner { identity, service, syncer, reads, view, runtime, traffic, stop };
+        let (direct, view) = Default::default();
+        let inner =
+            Inner { identity, service, syncer, reads, direct, view, runtime, traffic, stop };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -180,15 +199,8 @@ impl PeerServer {
             | Request::FullStatus
             | Request::Probe { .. } => true,
             Request::State(query) => !query.verify,
-            Request::Read { block, ranges } => {
-                if let Some(read) = self.inner.service.read_cached(*block, ranges).transpose() {
-                    responder.reply(read.map(Response::Data));
-                    return None;
-                }
-                false
-            }
-            Request::ReadMany(ranges) => {
-                if let Some(read) = self.inner.service.read_many(ranges, true).transpose() {
+            Request::Read { .. } | Request::ReadMany(_) => {
+                if let Some(read) = self.read_cached(&request) {
                     responder.reply(read.map(Response::Data));
                     return None;
                 }
@@ -212,25 +224,56 @@ impl PeerServer {
         is_append.then_some(executing)
     }
 
-    fn next_read(&self) -> Option<((Request, Responder), Turn)> {
-        self.inner.reads.lock().pop()
+    /// The result of a read, unless that has to wait for the disk.
+    fn read_cached(&self, request: &Request) -> Option<Result<Bytes, Refusal>> {
+        let (service, direct) = (self.service(), self.inner.direct.get());
+        let read = match request {
+            _ if direct.is_some_and(|it| !it.expects_hit(service, request)) => None,
+            Request::Read { block, ranges } => service.read_cached(*block, ranges).transpose(),
+            Request::ReadMany(ranges) => service.read_many(ranges, true).transpose(),
+            _ => None,
+        };
+        direct.inspect(|direct| direct.count(read.is_some()));
+        read
     }
 
-    /// Starts a thread for each read that the disk can take. Each thread then continues with the waiting reads.
-    fn start_reads(&self) {
-        while let mut next @ Some(_) = self.next_read() {
-            let server = self.clone();
-            self.inner.runtime.spawn_blocking(move || {
-                while let Some(((request, responder), turn)) = next {
-                    let blocks = request.blocks_read().map_or(1, |(_, blocks)| blocks);
-                    let took = server.execute_and_send(request, responder) / blocks;
-                    server.service().record_read(took);
-                    server.inner.reads.lock().done(turn, took);
-                    next = server.next_read();
-                    server.start_reads();
-                }
-            });
+    /// Begins the direct reads that the disk can take, until the next read needs a thread.
+    fn next_read(&self) -> Option<DiskRead> {
+        loop {
+            let ((request, responder), turn) = self.inner.reads.lock().pop()?;
+            let read = DiskRead { request, responder, turn };
+            let Some(direct) = self.inner.direct.get() else { return Some(read) };
+            if let read @ Some(_) = direct.begin(self, read) {
+                return read;
+            }
         }
+    }
+
+    /// Begins each read that the disk can take.
+    fn start_reads(&self) {
+        while let Some(read) = self.next_read() {
+            self.read_on_thread(read);
+        }
+    }
+
+    /// The thread then continues with the waiting reads.
+    fn read_on_thread(&self, read: DiskRead) {
+        let (server, mut next) = (self.clone(), Some(read));
+        self.inner.runtime.spawn_blocking(move || {
+            while let Some(read) = next {
+                let blocks = read.blocks();
+                let took = server.execute_and_send(read.request, read.responder);
+                server.end_turn(read.turn, took / blocks);
+                next = server.next_read();
+                server.start_reads();
+            }
+        });
+    }
+
+    /// A read `took` so long for each of its blocks.
+    fn end_turn(&self, turn: Turn, took: Duration) {
+        self.service().record_read(took);
+        self.inner.reads.lock().done(turn, took);
     }
 
     /// Executes a request and sends its reply. Returns how long the execution has taken.

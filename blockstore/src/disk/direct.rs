@@ -42,11 +42,13 @@ impl Direct {
     /// Returns `None` if the file system does not support direct I/O or does not report the
     /// required alignment (Linux before 6.1).
     pub(super) fn open(file: &File) -> Option<Self> {
-        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
-        let alignment = alignment(&file)?;
-        Some(Self { file, alignment, buffers: Mutex::default() })
+        // Its buffers are aligned to pages.
+        let (file, alignment) = reopen(file).filter(|(_, it)| it.memory <= 4096)?;
+        Some(Self {
+            file,
+            alignment: SECTOR.max(alignment.offset.into()),
+            buffers: Mutex::default(),
+        })
     }
 
     /// The aligned part of `range`.
@@ -112,14 +114,21 @@ impl Direct {
     }
 }
 
-/// The alignment that direct I/O requires for offsets and lengths. `None` if it is unknown or if
-/// page-aligned memory is not enough.
-fn alignment(file: &File) -> Option<u64> {
-    let found = statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
-    let memory = found.stx_dio_mem_align;
-    let offset = found.stx_dio_offset_align;
+/// What direct I/O requires, in bytes: of the addresses of buffers, and of offsets and lengths.
+pub(super) struct Alignment {
+    pub(super) memory: u32,
+    pub(super) offset: u32,
+}
+
+/// Opens a file once more, for direct I/O. `None` unless the file system says what that requires.
+pub(super) fn reopen(file: &File) -> Option<(File, Alignment)> {
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
+    let found = statx(&file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
+    let (memory, offset) = (found.stx_dio_mem_align, found.stx_dio_offset_align);
     let is_known = found.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && offset != 0;
-    (is_known && memory <= 4096).then_some(SECTOR.max(offset.into()))
+    is_known.then_some((file, Alignment { memory, offset }))
 }
 
 #[cfg(test)]
@@ -133,7 +142,7 @@ pub(super) mod tests {
     }
 
     /// Bytes without a repeating pattern, so that data at a wrong offset is detected.
-    fn content(length: usize) -> Vec<u8> {
+    pub(in crate::disk) fn content(length: usize) -> Vec<u8> {
         let mixed = |at: usize| (at as u64).wrapping_mul(0x9e37_79b9) >> 24;
         (0..length).map(|at| mixed(at).to_le_bytes()[0]).collect()
     }

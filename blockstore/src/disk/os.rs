@@ -17,7 +17,7 @@ use rustix::fs::{
 use rustix::io::{Errno, ReadWriteFlags, preadv2, retry_on_intr};
 
 use super::direct::Direct;
-use super::{DirLock, Disk, DiskFile, Inode, Mapping};
+use super::{DirLock, DirectFile, Disk, DiskFile, Inode, Mapping};
 
 /// The largest page of the page cache, in bytes. Kernels for arm64 can have it (Documentation/arch/arm64/memory.rst).
 const PAGE_MAX: u64 = 64 << 10;
@@ -213,6 +213,10 @@ impl DiskFile for OsFile {
         }
         let after = rest.copy_to_bytes(rest.remaining());
         self.write_at(end - after.len() as u64, &after)
+    }
+
+    fn for_direct_reads(&self) -> io::Result<DirectFile> {
+        DirectFile::open(&self.file)
     }
 
     fn prefetch(&self, range: Range<u64>) {

@@ -130,6 +130,8 @@ pub struct Work {
     bytes_per_second: u64,
     /// How long a sync of its disk takes.
     pub sync_micros: u64,
+    /// Whether it reads uncached data with io_uring and direct I/O. Its log says why not.
+    pub reads_directly: bool,
     #[serde(skip)]
     pub(crate) sustained_sync_micros: u64,
     #[serde(skip)]
@@ -299,6 +301,7 @@ impl From<&Status> for Work {
             bytes_per_second: status.bytes_per_second,
             damaged_blocks: status.damaged_blocks,
             sync_micros: status.sync_micros,
+            reads_directly: status.reads_directly,
             sustained_sync_micros: status.sustained_sync_micros.unwrap_or(status.sync_micros),
             sustained_read_micros: status.sustained_read_micros,
             damaged_volume: (status.damaged_volume > 0).then_some(status.damaged_volume),

@@ -11,7 +11,7 @@
 //! | list, damaged       | block and state of each block                                        |
 //! | parts               | name and state of each copy and piece; "missing" for a deleted block |
 //! | status              | seventeen `u64`: the fields of [`Status`] in order                   |
-//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0, from level 10 on `u64` 1 if unchecked and `u64` sustained times of a sync and of a read; more is ignored |
+//! | full status         | the same, then `u64` revision, `u64` blocks on one host, `i64` growth or its minimum, `u64` coded and `u64` unreadable blocks, `u64` volume of one of those or 0, from level 10 on `u64` 1 if unchecked and `u64` sustained times of a sync and of a read, from level 11 on `u64` 1 if reads are direct; more is ignored |
 //! | probe               | padding                                                              |
 //! | synced length       | `u32` length, or nothing if it is not known                          |
 //! | digests             | the [digest](super::digest) of each range, or of the first ones      |
@@ -82,6 +82,8 @@ pub struct Status {
     pub sustained_sync_micros: Option<u64>,
     /// The read latency that was sustained over the last 20 s; 0 if it is not known.
     pub sustained_read_micros: u64,
+    /// Whether uncached reads use `io_uring` and [bypass the page cache](crate::PeerServer::read_directly).
+    pub reads_directly: bool,
 }
 
 /// The reply to a successful request.
@@ -162,6 +164,7 @@ impl Response {
                         status.is_unchecked.into(),
                         status.sustained_sync_micros.unwrap_or(0),
                         status.sustained_read_micros,
+                        status.reads_directly.into(),
                     ],
                 ))
             }
@@ -195,6 +198,7 @@ impl Response {
                 let is_unchecked = u64::take(body) == Some(1);
                 let sustained_sync_micros = u64::take(body);
                 let sustained_read_micros = u64::take(body).unwrap_or(0);
+                let reads_directly = u64::take(body) == Some(1);
                 body.clear();
                 Response::FullStatus(Status {
                     redundancy: Redundancy {
@@ -208,6 +212,7 @@ impl Response {
                     is_unchecked,
                     sustained_sync_micros,
                     sustained_read_micros,
+                    reads_directly,
                     growth_per_day: Some(growth.cast_signed()).filter(|growth| *growth != i64::MIN),
                     ..status
                 })

@@ -1,11 +1,12 @@
-//! Prefetches all ranges of an uncached read at once, and the rest of a block that is read sequentially.
+//! Prepares uncached reads: finds or prefetches all their ranges at once, and the rest of a block that is read sequentially.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use torus_blockstore::{BlockRef, ByteRange};
+use torus_blockstore::{BlockRef, ByteRange, Extent, LARGE_TRANSFER};
 
 use super::{StoreService, content};
+use crate::Request;
 
 /// The approximate number of sequential readers that are tracked.
 const READERS: usize = 32;
@@ -29,6 +30,29 @@ fn bounds(range: &ByteRange) -> Range<u32> {
 }
 
 impl StoreService {
+    /// Where the ranges of a read are on the disk. `None` for other requests, and for reads that will fail.
+    pub(crate) fn extents(&self, request: &Request) -> Option<Vec<Extent>> {
+        let store = &*self.store;
+        match request {
+            Request::Read { block, ranges } => {
+                content::total(store, ranges.iter()).ok()?;
+                ranges.iter().map(|range| store.extent(*block, *range)).collect()
+            }
+            Request::ReadMany(ranges) => {
+                content::total(store, ranges.iter().map(|(_, range)| range)).ok()?;
+                ranges.iter().map(|(block, range)| store.extent(*block, *range)).collect()
+            }
+            _ => None,
+        }
+    }
+
+    /// Notes a read. Returns whether it is a small one that continues another, so that the page cache should read ahead.
+    pub(crate) fn wants_read_ahead(&self, request: &Request) -> bool {
+        let Request::Read { block, ranges } = request else { return false };
+        let Some(last) = ranges.last().map(bounds) else { return false };
+        self.read_ends.lock().continues(*block, &last) && last.len() < LARGE_TRANSFER
+    }
+
     /// Prefetches for a read of one block. The last range has the pages, and those before it the header.
     pub(super) fn prefetch(&self, block: BlockRef, ranges: &[ByteRange]) {
         let Some(last) = ranges.last().map(bounds) else { return };

@@ -65,6 +65,7 @@ fn programs_get_bytes() {
               "machine": null,
               "member": true,
               "presence": "unknown",
+              "reads_directly": false,
               "reserve": 1073741824,
               "ring": 2,
               "size": 21474836480,

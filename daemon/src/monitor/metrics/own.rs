@@ -90,6 +90,9 @@ fn add_blocks(metrics: &mut Metrics, state: &StoreState) {
         .add("storage_blocks_damaged", "Corrupt blocks without an intact copy", |it| {
             it.damaged_blocks
         })
+        .add("storage_direct_reads", "Whether uncached reads use io_uring and direct I/O", |it| {
+            u64::from(it.reads_directly)
+        })
         .add("ring_version", "Version of the ring that the peer uses", |it| it.ring)
         .add("rebalance_blocks_unchecked", "Blocks not yet checked", |it| it.unchecked_blocks)
         .add("rebalance_blocks_to_move", "Copies still to be moved", |it| it.blocks_to_move)
