@@ -1,4 +1,4 @@
-//! Caches the record headers that scattered reads have fetched recently. A scan of an aged volume reads one page of a
+//! Caches the record headers that reads have fetched recently. Random reads, and scans of an aged volume, read one page of a
 //! record at a time, and would otherwise fetch the header for each page.
 
 use std::sync::Arc;

@@ -183,15 +183,19 @@ impl StoredRun {
     ) -> Result<Option<T>, Error> {
         let pool = &*cluster.pool;
         let [header, pages] = self.ranges(is_encrypted);
-        let ranges = match header.offset + header.length == pages.offset {
-            true => vec![ByteRange { length: header.length + pages.length, ..header }],
-            false => vec![header, pages],
-        };
+        let known = cluster.headers.get(self.record());
         let mut avoid: Vec<PeerId> = Vec::new();
         let mut misses = 0;
         let mut waits = 0;
         loop {
-            let found = pool.read(self.block, ranges.clone(), avoid.clone()).await;
+            let ranges = match known {
+                Some(_) => vec![pages],
+                None if header.offset + header.length == pages.offset => {
+                    vec![ByteRange { length: header.length + pages.length, ..header }]
+                }
+                None => vec![header, pages],
+            };
+            let found = pool.read(self.block, ranges, avoid.clone()).await;
             if found.is_err() && Box::pin(self.has_moved(cluster, misses)).await? {
                 return Ok(None);
             }
@@ -238,8 +242,13 @@ impl StoredRun {
                 Err(source) => return Err(Error::Read { block: self.block, source }),
             };
             let data = bytes.slice(bytes.len() - pages.length as usize..);
-            let header = decode_header(&bytes, self.block, header.offset).ok();
-            if let Some(data) = header.and_then(|it| open(self, &it, self.checked(&it, data)?)) {
+            let decode = || decode_header(&bytes, self.block, header.offset).ok();
+            let fetched = if known.is_none() { decode() } else { None };
+            let header = known.as_deref().or(fetched.as_ref());
+            if let Some(data) = header.and_then(|it| open(self, it, self.checked(it, data)?)) {
+                // Who reads a whole record will hardly need its header again.
+                let is_part = |it: &Header| it.page_crcs.len() > self.count as usize;
+                fetched.into_iter().filter(is_part).for_each(|it| cluster.headers.put(it));
                 return Ok(Some(data));
             }
             tracing::warn!(%peer, block = %self.block, "a copy fails its checksum");
