@@ -57,6 +57,7 @@ mod history;
 mod lookup;
 mod metering;
 mod operations;
+mod pace;
 mod paging;
 mod pump;
 mod reads;

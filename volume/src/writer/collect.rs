@@ -18,6 +18,7 @@ use torus_metadata_core::{Snapshot, Volume, VolumeFormat};
 use super::context::Context;
 use super::copies::append_copies;
 use super::event::{Event, Victim};
+use super::pace::Collection;
 use super::paging::Paging;
 use super::space::FreeSpace;
 use crate::compression::Frames;
@@ -45,7 +46,9 @@ const REST_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Inputs {
     /// The newest snapshot. Any block before it may be needed.
     pub(super) pinned: Option<SnapshotPosition>,
-    /// The number of blocks whose space the peers are about to report as free.
+    /// The number of blocks that a checkpoint has dropped, and whose deletion has not ended.
+    pub(super) undeleted_blocks: u64,
+    /// The same, and those that the peers may still report as used.
     pub(super) pending_blocks: u64,
     /// Whether a history keeps the log, so that copies would free nothing.
     pub(super) keeps_log: bool,
@@ -151,10 +154,19 @@ impl Collector {
         if self.victims.is_empty() && self.reading == 0 && !inputs.is_closing {
             self.choose_victims(cx, space.newest(), inputs, to_free);
         }
+        let collection = Collection {
+            is_running: self.has_victims() || !self.surveys.is_empty(),
+            is_cold: space.cools_early(),
+            missing: to_free,
+            dead: dead_bytes(cx, 0),
+            copied: cx.map.written.copied,
+        };
+        space.pace.update(collection, space.newest(), Instant::now());
         if self.victims.is_empty() {
             return;
         }
-        let is_pressing = self.is_behind || to_free > space.newest().wanted / 2;
+        let is_pressing =
+            self.is_behind || space.pace.is_slowed() || to_free > space.newest().wanted / 2;
         let is_unhindered = is_pressing || cx.is_quiet_for(IDLE);
         let most = if is_unhindered { VICTIMS_WHEN_IDLE } else { VICTIMS_WHEN_BUSY };
         let can_wait = !is_pressing && to_free == 0 && !inputs.is_closing && !inputs.is_flattening;
@@ -171,7 +183,7 @@ impl Collector {
 
     fn has_room_for_victim(&self, cx: &Context, space: &FreeSpace, inputs: Inputs) -> bool {
         let open = (self.reading + self.read.len()) as u64;
-        let taken = || dead_bytes(cx, inputs) + open * u64::from(cx.block_size());
+        let taken = || dead_bytes(cx, inputs.pending_blocks) + open * u64::from(cx.block_size());
         !space.cools_early()
             || inputs.is_closing
             || taken() < space.for_cold_victims(Instant::now())
@@ -332,16 +344,10 @@ impl Collector {
     }
 
     /// Copies the next victim that was read, if the log has room. Returns whether it is done with that one.
-    pub(super) fn copy_next(
-        &mut self,
-        cx: &mut Context,
-        space: &mut FreeSpace,
-        paging: &Paging,
-        inputs: Inputs,
-    ) -> bool {
+    pub(super) fn copy_next(&mut self, cx: &mut Context, paging: &Paging, inputs: Inputs) -> bool {
         let has_room = cx.has_room_in_flight() && cx.log.next_block().is_some();
         let Some(victim) = has_room.then(|| self.read.pop_front()).flatten() else { return false };
-        let Some(waiting) = self.copy(cx, space, paging, inputs, victim) else { return true };
+        let Some(waiting) = self.copy(cx, paging, inputs, victim) else { return true };
         self.read.push_back(waiting);
         false
     }
@@ -351,7 +357,6 @@ impl Collector {
     fn copy(
         &mut self,
         cx: &mut Context,
-        space: &mut FreeSpace,
         paging: &Paging,
         inputs: Inputs,
         mut victim: Victim,
@@ -364,7 +369,6 @@ impl Collector {
             // The block died, or a snapshot was taken, while it was read.
             return None;
         }
-        let live_bytes = entry?.live_bytes();
         let mut is_ready = true;
         for extent in headers.iter().flat_map(|header| &header.extents) {
             if paging.error(extent.page, extent.count).is_some() {
@@ -399,10 +403,6 @@ impl Collector {
         };
         let is_copied = append_copies(cx, &pages, victim.frames.take().unwrap_or_default());
         let left = cx.map.table.get(victim.number).map_or(0, |entry| entry.live);
-        if is_copied {
-            let gain = u64::from(cx.block_size()).saturating_sub(live_bytes);
-            space.earn(gain, Instant::now());
-        }
         if is_copied && cx.map.has_patches() {
             cx.map.table.retire(victim.number);
         } else if is_copied && left > 0 {
@@ -420,12 +420,12 @@ impl Collector {
 
 /// Bytes to free until the cluster is no longer nearly full.
 fn missing_space(cx: &Context, space: Space, inputs: Inputs) -> u64 {
-    space.wanted.saturating_sub(space.free.saturating_add(dead_bytes(cx, inputs)))
+    space.wanted.saturating_sub(space.free.saturating_add(dead_bytes(cx, inputs.undeleted_blocks)))
 }
 
-/// Bytes of the dead blocks that the peers still report as used.
-fn dead_bytes(cx: &Context, inputs: Inputs) -> u64 {
-    (cx.map.table.own_dead() + inputs.pending_blocks) * u64::from(cx.block_size())
+/// Bytes of the dead blocks in the table, and of so many `dropped` ones.
+fn dead_bytes(cx: &Context, dropped: u64) -> u64 {
+    (cx.map.table.own_dead() + dropped) * u64::from(cx.block_size())
 }
 
 /// Bytes that the volume's own blocks take, without dead ones, and how many of them the mapped pages take.

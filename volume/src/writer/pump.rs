@@ -253,9 +253,8 @@ impl Writer {
         let inputs = self.collector_inputs();
         while self.collector.has_read_victims()
             && self.may(Work::Append)
-            && self.collector.copy_next(&mut self.cx, &mut self.space, &self.paging, inputs)
-        {
-        }
+            && self.collector.copy_next(&mut self.cx, &self.paging, inputs)
+        {}
         self.refresh_space();
         self.collector.read_victims(&mut self.cx, &mut self.space, inputs);
     }
@@ -264,6 +263,7 @@ impl Writer {
         let is_flattening = self.flattening.is_running();
         collect::Inputs {
             pinned: self.reclaimer.pinned(),
+            undeleted_blocks: self.reclaimer.undeleted_blocks(),
             pending_blocks: self.reclaimer.pending_blocks(),
             keeps_log: self.history.keeps_log(),
             is_closing: self.phase.is_closing(),
@@ -301,7 +301,7 @@ impl Writer {
     }
 
     pub(super) fn deleted(&mut self, count: u64, failed: &[PeerId]) {
-        self.reclaimer.deleted(failed);
+        self.reclaimer.deleted(count, failed);
         let reported = tokio::time::sleep(STATUS_LAG);
         self.cx.operations.start(reported, move |()| Event::SpaceReported(count));
     }

@@ -71,8 +71,8 @@ pub(super) struct Reclaimer {
     queue: VecDeque<(Mark, BlockBits)>,
     queued: u64,
     deletions: usize,
-    /// Number of blocks whose deletion has started, but whose space the peers may not report as
-    /// free yet.
+    /// Number of blocks that are being deleted, and of those deleted ones that a peer may still report as used.
+    deleting: u64,
     unreported: u64,
     reasons: Reasons,
     /// The reasons of the sweep in progress.
@@ -103,6 +103,7 @@ impl Reclaimer {
             queue: VecDeque::new(),
             queued: 0,
             deletions: 0,
+            deleting: 0,
             unreported: 0,
             reasons: Reasons { is_urgent, deleted, ..Reasons::default() },
             sweeping: None,
@@ -165,7 +166,12 @@ impl Reclaimer {
 
     /// Number of blocks whose space the peers are about to report as free.
     pub(super) fn pending_blocks(&self) -> u64 {
-        self.dead.len() as u64 + self.queued + self.unreported
+        self.undeleted_blocks() + self.unreported
+    }
+
+    /// The same without those that are deleted. A peer that works reports them within a round trip.
+    pub(super) fn undeleted_blocks(&self) -> u64 {
+        self.dead.len() as u64 + self.queued + self.deleting
     }
 
     /// The volume is being closed. Peers that missed deletions are retried once. A sweep for other
@@ -311,12 +317,14 @@ impl Reclaimer {
         }
         self.deletions += 1;
         self.queued -= blocks.len() as u64;
-        self.unreported += blocks.len() as u64;
+        self.deleting += blocks.len() as u64;
         Some(blocks)
     }
 
-    /// A deletion has ended, except on these peers.
-    pub(super) fn deleted(&mut self, failed: &[PeerId]) {
+    /// A deletion of `count` blocks has ended, except on these peers.
+    pub(super) fn deleted(&mut self, count: u64, failed: &[PeerId]) {
+        self.deleting -= count;
+        self.unreported += count;
         self.deletions -= 1;
         if !failed.is_empty() {
             self.peers_failed(failed);

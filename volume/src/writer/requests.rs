@@ -19,7 +19,7 @@ use crate::record::PAGE;
 use crate::request::{Info, NewSnapshot, Reply, Request, Requester};
 
 /// Interval of checks for free space while writes wait.
-const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Writer {
     /// A requester may be gone, so the results of `send` are ignored here.
@@ -177,7 +177,7 @@ impl Writer {
     /// Whether the peers have space for a write. While they are full, it is pending if garbage
     /// collection, deletions, cooling or a history that gives way can free space.
     fn poll_space(&mut self, bytes: u64) -> Poll<Result<(), Error>> {
-        if self.refresh_space().free == 0 {
+        let wait = if self.refresh_space().free == 0 {
             let can_free = self.collector.has_garbage(&self.cx)
                 || self.cx.log.time.is_some()
                 || self.reclaimer.is_freeing_space()
@@ -185,10 +185,13 @@ impl Writer {
             if !self.space.may_wait(Instant::now()) || !can_free {
                 return Poll::Ready(Err(Error::NoSpace));
             }
-        } else if !self.collector.has_victims() || self.space.spend(bytes, Instant::now()) {
+            SPACE_CHECK_INTERVAL
+        } else if let Err(wait) = self.space.pace.admit(bytes, Instant::now()) {
+            wait.min(SPACE_CHECK_INTERVAL)
+        } else {
             return Poll::Ready(Ok(()));
-        }
-        self.cx.operations.wake_after(SPACE_CHECK_INTERVAL, Event::SpaceCheckDue);
+        };
+        self.cx.operations.wake_after(wait, Event::SpaceCheckDue);
         Poll::Pending
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use torus_blockstore::Space;
 
+use super::pace::Pace;
 use crate::cluster::Cluster;
 
 /// How long the free space reported by the pool is cached.
@@ -13,7 +14,6 @@ const MAX_AGE: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Peers that have freed nothing for this long have no more young data to code or to move.
 const SETTLED: Duration = Duration::from_secs(2);
-const CREDIT_MAX: i64 = 4 << 20;
 
 /// What the writer knows of the free space on the peers.
 pub(super) struct FreeSpace {
@@ -27,9 +27,7 @@ pub(super) struct FreeSpace {
     gained_at: Option<Instant>,
     /// Whether the peers are so full that they make the volume's data cold as soon as a checkpoint has it.
     cools_early: bool,
-    /// Bytes that clients may write meanwhile, and when garbage collection last added to them.
-    credit: i64,
-    earned_at: Option<Instant>,
+    pub(super) pace: Pace,
 }
 
 impl FreeSpace {
@@ -42,8 +40,7 @@ impl FreeSpace {
             best: u64::MAX,
             gained_at: None,
             cools_early: false,
-            credit: 0,
-            earned_at: None,
+            pace: Pace::default(),
         }
     }
 
@@ -99,25 +96,6 @@ impl FreeSpace {
         }
     }
 
-    /// Garbage collection has freed so many bytes. Clients may write seven eighths of that; the rest restores the free space.
-    pub(super) fn earn(&mut self, bytes: u64, now: Instant) {
-        self.credit = self.credit.saturating_add_unsigned(bytes - bytes / 8).min(CREDIT_MAX);
-        self.earned_at = Some(now);
-    }
-
-    /// Whether a write may go ahead while garbage is being collected. Cold garbage is collected only as fast as there is room for
-    /// young copies, so writes that took that room would slow themselves down for good.
-    pub(super) fn spend(&mut self, bytes: u64, now: Instant) -> bool {
-        if !self.cools_early || self.earned_at.is_none_or(|at| now - at >= TIMEOUT / 2) {
-            return true;
-        }
-        let has_credit = self.credit > 0;
-        if has_credit {
-            self.credit = self.credit.saturating_sub_unsigned(bytes);
-        }
-        has_credit
-    }
-
     /// Whether a write that finds the peers full may still wait for space.
     pub(super) fn may_wait(&mut self, now: Instant) -> bool {
         now - *self.full_since.get_or_insert(now) < TIMEOUT
@@ -148,15 +126,6 @@ mod tests {
     #[test]
     fn writes_wait_for_ten_seconds_after_the_first_found_no_space() {
         assert_eq!(waits("f0 w5 w14 f14 w15 w20"), [true, true, false, false]);
-    }
-
-    #[test]
-    fn writes_keep_pace_with_the_collection_of_cold_garbage_while_it_lasts() {
-        let (now, mut space) =
-            (Instant::now(), FreeSpace { cools_early: true, ..FreeSpace::new() });
-        space.earn(800, now);
-        assert_eq!([600, 600, 1].map(|bytes| space.spend(bytes, now)), [true, true, false]);
-        assert!(space.spend(1, now + TIMEOUT));
     }
 
     #[test]

@@ -73,7 +73,7 @@ fn check(is_clean: bool, script: &str, expected: Expect) {
             "commit" => reclaimer.checkpoint_committed(),
             "read" => reads.push_back(reclaimer.reader()),
             "end" => drop(reads.pop_front()),
-            "deleted" => reclaimer.deleted(&peers(&numbers)),
+            "deleted" => reclaimer.deleted(0, &peers(&numbers)),
             "swept" => {
                 let missed = peers(&numbers_in(missed)).into_iter().collect();
                 reclaimer.swept(Some(Swept {
