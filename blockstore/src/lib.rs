@@ -4,10 +4,12 @@
 //! [`BlockStore`]. Data that `sync` has acknowledged survives a power loss. A sealed block always
 //! returns the bytes that were sealed, unless the disk corrupts them.
 
+mod append;
 mod code;
 mod custodian;
 mod damage;
 mod data_file;
+mod delegation;
 mod disk;
 mod encoding;
 mod error;
@@ -31,9 +33,11 @@ mod store;
 mod superblock;
 mod temp;
 
+pub use append::Append;
 pub use code::{CodeError, ErasureCode, Piece};
 pub use custodian::Custodian;
 pub use data_file::DataFile;
+pub use delegation::{Delegate, Delegated, Gather, GatherPart, outline};
 pub use disk::{DirLock, DirectFile, Disk, DiskFile, Extent, Inode, Mapping, OsDisk, ReadRing};
 #[cfg(any(test, feature = "sim"))]
 pub use disk::{Fault, SilentWriteFault, SimCounts, SimDisk};
@@ -47,12 +51,12 @@ pub use ids::{
 pub use layer::{BlockSet, LiveBlock};
 pub use layout::{ClassError, DiskClass, Layout, Split};
 pub use mfile::{Mfile, MfileOptions};
-pub use payload::{Payload, joined_crc};
+pub use payload::{Payload, joined_crc, with_pages};
 pub use pool::{
-    Append, BlockPool, ByteRange, Complaint, Placement, PoolError, PoolFuture, Protection,
-    ReplicationError, Space, Spread,
+    BlockPool, Complaint, Placement, PoolError, PoolFuture, Protection, ReplicationError, Space,
+    Spread,
 };
 pub use size::Size;
 pub use spec::{BlockLayer, BlockLayerKind, BlockSpec, SpecError};
-pub use store::{BlockState, BlockStore, Geometry, LARGE_TRANSFER, ScrubPosition, Seal};
+pub use store::{BlockState, BlockStore, ByteRange, Geometry, LARGE_TRANSFER, ScrubPosition, Seal};
 pub use temp::Temp;

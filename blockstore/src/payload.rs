@@ -54,10 +54,7 @@ impl Payload {
     /// If the number of pages differs.
     pub fn push_pages(&mut self, parts: Vec<Bytes>, crcs: &[u32]) {
         assert_eq!(parts.iter().map(Bytes::len).sum::<usize>(), crcs.len() * PAGE);
-        for page in crcs {
-            let bytes = self.crc.to_le_bytes().into_iter().zip(&*AFTER_PAGE);
-            self.crc = bytes.fold(*page, |crc, (byte, table)| crc ^ table[usize::from(byte)]);
-        }
+        self.crc = with_pages(self.crc, crcs);
         self.parts.extend(parts);
     }
 
@@ -87,6 +84,14 @@ impl From<Bytes> for Payload {
     fn from(data: Bytes) -> Self {
         [data].into_iter().collect()
     }
+}
+
+/// Combines the CRC-32 of some bytes with those of the pages of 4096 bytes after them.
+pub fn with_pages(first: u32, pages: &[u32]) -> u32 {
+    pages.iter().fold(first, |before, page| {
+        let bytes = before.to_le_bytes().into_iter().zip(&*AFTER_PAGE);
+        bytes.fold(*page, |crc, (byte, table)| crc ^ table[usize::from(byte)])
+    })
 }
 
 /// Combines the CRC-32 of some bytes with that of the `length` bytes after them. Faster than the CRC-32 of a page.

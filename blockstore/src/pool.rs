@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 
 use crate::{
-    BlockIndex, BlockKind, BlockRef, BlockState, Epoch, INodeIndex, Layout, Payload, PeerId, Seal,
-    VolumeId,
+    Append, BlockIndex, BlockKind, BlockRef, BlockState, ByteRange, Delegate, Epoch, INodeIndex,
+    Layout, PeerId, Seal, VolumeId,
 };
 
 /// Determines the peers of the blocks of a window: for each block, the first peers in the ring's
@@ -55,22 +55,6 @@ impl Protection {
     }
 }
 
-/// An append to an open block.
-#[derive(Clone, Debug)]
-pub struct Append {
-    pub block: BlockRef,
-    pub epoch: Epoch,
-    /// The current length of the block.
-    pub offset: u32,
-    /// The data to append. Empty to only sync earlier appends.
-    pub data: Payload,
-    /// Reply only after the content of the block up to the end of this append is durable.
-    pub sync: bool,
-    /// Whether the peer should bypass its page cache, because readers prefer another peer. The pool
-    /// sets this for each peer.
-    pub past_cache: bool,
-}
-
 /// A replicated operation failed on some peers. It may have succeeded on the others.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicationError {
@@ -113,13 +97,6 @@ pub enum PoolError {
     /// A peer did not answer.
     #[error("peer {peer} does not answer")]
     NoReply { peer: PeerId },
-}
-
-/// A range of a block, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ByteRange {
-    pub offset: u32,
-    pub length: u32,
 }
 
 /// The free space of a cluster, in bytes of blocks that are written with all copies. It has two
@@ -198,6 +175,11 @@ pub trait BlockPool: Send + Sync + 'static {
 
     /// Appends on all of `peers`. Completes when all have answered or one has failed.
     fn append(&self, peers: Vec<PeerId>, append: Append) -> PoolFuture<(), ReplicationError>;
+
+    /// The appends that the peers carry out among themselves. `None` if they cannot, for example during an upgrade. Cheap.
+    fn delegate(&self) -> Option<&dyn Delegate> {
+        None
+    }
 
     /// Seals `block` durably on all of `peers`. Fails on peers whose copy does not match the seal.
     fn seal(

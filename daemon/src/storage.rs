@@ -164,6 +164,7 @@ impl Storage {
             Some(server.clone()),
             self.view.peers(),
         ));
+        server.delegate_among(&peers);
         let Self { workers, view, .. } = self;
         let rebalancer = Rebalancer::start_among(
             workers,

@@ -27,6 +27,7 @@ mod space;
 
 mod condition;
 mod counters;
+mod delegation;
 mod load;
 mod outbox;
 mod server;
@@ -52,15 +53,18 @@ mod testing;
 
 pub use condition::{Attempt, Stall};
 pub use counters::{Count, StoreCounters, Traffic};
+pub use delegation::carry_out;
 pub use error::{FrameError, PeerError, Refusal};
 pub use homes::HomePlanner;
 pub use parts::{Part, Parts};
 pub use paths::PathProber;
-pub use peers::{Health, HealthMap, OpenRequests, PeerFuture, Peers, Purpose, TcpPeers};
+pub use peers::tcp::{Purpose, TcpPeers};
+pub use peers::{Health, HealthMap, OpenRequests, PeerFuture, Peers};
 pub use pool::Distributor;
 pub use protocol::hello::MAGIC;
 pub use protocol::{
-    Digest, DigestQuery, NameRange, Redundancy, Request, Response, StateQuery, Status,
+    Digest, DigestQuery, NameRange, Receipt, Redundancy, Relay, Request, Response, StateQuery,
+    Status,
 };
 pub use rebalance::{REBALANCE_WORKER, Rebalancer, StoreWork};
 pub use ring::Placer;

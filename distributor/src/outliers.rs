@@ -41,7 +41,7 @@ pub(crate) enum Avoidance {
     Out,
 }
 
-/// What a refusal of a peer has shown. It holds for a short time, and needs no probation.
+/// What a refusal or a delay of a peer has shown. It holds for a short time, and needs no probation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Doubt {
     /// It had no space for a block, so it counts as completely full.
@@ -50,6 +50,8 @@ pub(crate) enum Doubt {
     Unchecked,
     /// It runs an older version, so it is not asked for many blocks at once.
     Outdated,
+    /// The peers have not gathered its pages in time. It is not asked for many blocks at once, as such reads are not hedged.
+    Late,
 }
 
 impl Doubt {
@@ -57,7 +59,7 @@ impl Doubt {
         Duration::from_secs(match self {
             // By then it has reported its usage.
             Self::Full => 1,
-            Self::Unchecked => 2,
+            Self::Unchecked | Self::Late => 2,
             Self::Outdated => 60,
         })
     }

@@ -4,7 +4,7 @@ mod connection;
 mod detours;
 mod link;
 mod open;
-mod tcp;
+pub(crate) mod tcp;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use crate::{PeerError, Request, Response, Usage};
 
 pub use open::OpenRequests;
 pub(crate) use open::REQUEST_TIMEOUT;
-pub use tcp::{Purpose, TcpPeers};
 
 /// Whether a peer is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +62,7 @@ pub trait Peers: Send + Sync + 'static {
         matches!(self.health().borrow().get(&peer), Some(Health::Up { .. }))
     }
 
-    /// The space usage of `peer`, at most a second old, or 20 s for [`Purpose::Repair`]. `None` if it is down or has not reported it
+    /// The space usage of `peer`, at most a second old, or 20 s for [repairs](crate::Purpose::Repair). `None` if it is down or has not reported it
     /// yet.
     fn usage(&self, peer: PeerId) -> Option<Usage>;
 }

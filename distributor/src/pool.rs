@@ -4,6 +4,7 @@
 //! and flushes continue while the service is unavailable. It holds no locks while it waits.
 
 mod coded;
+mod delegation;
 mod detection;
 mod place;
 mod read;
@@ -22,10 +23,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use torus_blockstore::{
-    Append, BlockPool, BlockRef, BlockState, ByteRange, Complaint, Epoch, PeerId, Placement,
-    PoolError, PoolFuture, Protection, ReplicationError, Seal, Space, VolumeId,
+    Append, BlockPool, BlockRef, BlockState, ByteRange, Complaint, Delegate, Epoch, PeerId,
+    Placement, PoolError, PoolFuture, Protection, ReplicationError, Seal, Space, VolumeId,
 };
-use torus_metadata_core::{PeerMap, RingVersion, View};
+use torus_metadata_core::{FeatureLevel, PeerMap, RingVersion, View};
 
 use self::replicate::{Answer, Change};
 use crate::hedge::{Budget, Miss};
@@ -186,11 +187,14 @@ impl BlockPool for Distributor {
     }
 
     fn append(&self, peers: Vec<PeerId>, append: Append) -> PoolFuture<(), ReplicationError> {
-        // Readers prefer the first of the nearest peers, so only that one should cache the data.
-        let read = (0..peers.len()).min_by_key(|&index| self.shared.distance(peers[index]));
+        let reader = self.shared.reader_among(&peers);
         let request =
-            |index| Request::Append(Append { past_cache: Some(index) != read, ..append.clone() });
+            |peer| Request::Append(Append { past_cache: Some(peer) != reader, ..append.clone() });
         self.shared.replicate(peers, Change::Append(append.block.volume), request)
+    }
+
+    fn delegate(&self) -> Option<&dyn Delegate> {
+        (self.shared.view.read().level >= Some(FeatureLevel::DELEGATION)).then_some(self)
     }
 
     fn seal(

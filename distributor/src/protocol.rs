@@ -5,6 +5,7 @@
 //! [`response`]. Requests are pipelined. Replies contain the ID of their request and may arrive in
 //! any order.
 
+mod delegation;
 mod digest;
 pub(crate) mod frame;
 pub(crate) mod hello;
@@ -14,9 +15,11 @@ mod response;
 
 use torus_blockstore::ByteRange;
 
+pub(crate) use delegation::NEXT_MAX;
+pub use delegation::{Receipt, Relay};
 pub use digest::{Digest, DigestQuery, NameRange};
 pub use redundancy::Redundancy;
-pub(crate) use request::{APPEND, DELETE};
+pub(crate) use request::{APPEND, DELETE, GATHER, RELAY};
 pub use request::{Request, StateQuery};
 pub use response::{Response, Status};
 pub(crate) use response::{decode_reply, encode_reply};

@@ -3,6 +3,7 @@
 //! - Appends are executed in the order of arrival. Buffered ones run on the connection's task, and so do their seals.
 //!   Large ones with direct I/O run on the blocking pool, while the next request is received.
 //!   The first one of an epoch is [parked](parking) until its fence is durable.
+//! - [Delegated](delegation) appends run beside all other requests.
 //! - One thread syncs the store. All replies that wait when a sync starts share it. Later requests
 //!   of the same connection continue in the meantime, and their replies can be sent earlier.
 //! - Cached reads run on the connection's task. Others wait for their [turn](read_queue), and are then [direct] if possible.
@@ -10,6 +11,7 @@
 
 mod access;
 mod connection;
+mod delegation;
 mod direct;
 mod forward;
 mod parking;
@@ -40,6 +42,7 @@ use uuid::Uuid;
 use crate::counters::Traffic;
 use crate::outbox::Outbox;
 use crate::server::connection::ReplyTo;
+use crate::server::delegation::Delegation;
 use crate::server::direct::DirectReads;
 use crate::server::read_queue::{ReadQueue, Turn};
 use crate::server::syncer::{Syncer, Waiter};
@@ -67,6 +70,7 @@ struct Inner {
     syncer: Syncer,
     reads: Mutex<ReadQueue<(Request, Responder)>>,
     direct: OnceLock<DirectReads>,
+    delegation: OnceLock<Delegation>,
     /// The view, for the addresses of the peers to which connections are forwarded.
     view: OnceLock<View>,
     runtime: Handle,
@@ -111,9 +115,19 @@ impl PeerServer {
         let stop = service.failed().child_token();
         let traffic = Default::default();
         let reads = Mutex::new(ReadQueue::new());
-        let (direct, view) = Default::default();
-        let inner =
-            Inner { identity, service, syncer, reads, direct, view, runtime, traffic, stop };
+        let (direct, delegation, view) = Default::default();
+        let inner = Inner {
+            identity,
+            service,
+            syncer,
+            reads,
+            direct,
+            delegation,
+            view,
+            runtime,
+            traffic,
+            stop,
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -185,6 +199,10 @@ impl PeerServer {
         }
         if self.inner.stop.is_cancelled() {
             responder.reply(Err(Refusal::ShuttingDown));
+            return None;
+        }
+        if request.delegated_bytes().is_some() {
+            self.take_on(request, responder);
             return None;
         }
         let in_place = match &request {
@@ -290,11 +308,13 @@ impl PeerServer {
     fn execute(&self, request: Request, mut responder: Responder) {
         let is_write = match &request {
             Request::Append(append) => append.data.length() > 0,
-            other => matches!(other, Request::Put { .. } | Request::PutPiece { .. }),
+            other => {
+                matches!(other, Request::Put { .. } | Request::PutPiece { .. } | Request::Relay(_))
+            }
         };
         let stopwatch = is_write.then(Stopwatch::start).flatten();
-        let is_of_client =
-            matches!(request, Request::Append(_) | Request::Read { .. } | Request::ReadMany(_));
+        let is_of_client = matches!(request, Request::Append(_) | Request::Relay(_))
+            || request.blocks_read().is_some();
         let waits_since = is_of_client.then(Instant::now);
         let result = self.inner.service.execute(request);
         match (&result, stopwatch) {

@@ -194,6 +194,14 @@ impl StoreService {
         let now = |response| Ok((response, Due::Now));
         match request {
             Request::Append(append) => self.append(&append),
+            // Nobody waits for a delegated append that comes late, so it must not bring a deleted block back.
+            Request::Relay(it) if self.deleted.lock().contains(it.append.block) => {
+                Err(Refusal::Deleted)
+            }
+            // The bytes of a gather, and the next peers of a relay, are the business of `carry_out`.
+            Request::Relay(relay) => self.append(&relay.append),
+            Request::Gather(_) => Err(Refusal::Invalid),
+            Request::Outline(block) => now(Response::Data(self.outline(block)?)),
             Request::Read { block, ranges } => {
                 self.client_load.add_requests(1);
                 self.prefetch(block, &ranges);
@@ -283,7 +291,7 @@ impl StoreService {
             parts => self.append_bytes(append, &parts.concat()),
         };
         match appended {
-            Err(Refusal::Sealed | Refusal::BadOffset) if self.is_in_sealed_copy(append) => {}
+            Err(Refusal::Sealed | Refusal::BadOffset) if self.has_already(append) => {}
             other => other?,
         }
         if append.sync {
@@ -292,13 +300,17 @@ impl StoreService {
         Ok((Response::Done, if append.sync { Due::AfterSync } else { Due::Now }))
     }
 
-    /// Whether a sealed copy already contains the data of an append. This happens if another peer
-    /// received the seal before this one received the last appends, and repaired the copy here.
-    fn is_in_sealed_copy(&self, append: &Append) -> bool {
-        let Some(BlockState::Sealed(seal)) = self.store.state(append.block) else { return false };
+    /// Whether the copy already contains the data of an append. This happens if another peer received the seal before this
+    /// one received the last appends, and repaired the copy here; and if a client repeats a delegated append.
+    fn has_already(&self, append: &Append) -> bool {
         let bytes = append.data.concat();
+        let length = match self.store.state(append.block) {
+            Some(BlockState::Sealed(seal)) => seal.length,
+            Some(BlockState::Open { length }) if !bytes.is_empty() => length,
+            _ => return false,
+        };
         let mut held = vec![0; bytes.len()];
-        append.offset <= seal.length
+        append.offset <= length
             && self.store.read(append.block, append.offset, &mut held).is_ok()
             && held == bytes
     }

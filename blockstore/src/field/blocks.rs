@@ -15,6 +15,16 @@ impl Field for Epoch {
     }
 }
 
+impl Field for crate::PeerId {
+    fn put(&self, out: &mut impl BufMut) {
+        out.put_slice(self.0.as_bytes());
+    }
+
+    fn take(from: &mut impl Buf) -> Option<Self> {
+        Field::take(from).map(Self::decode)
+    }
+}
+
 impl Field for VolumeId {
     fn put(&self, out: &mut impl BufMut) {
         self.get().put(out);

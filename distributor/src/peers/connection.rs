@@ -147,6 +147,13 @@ impl Connection {
         *self.usage.lock()
     }
 
+    /// Counts a new block at once: a fast writer could use up the reserve between two status replies.
+    pub(super) fn count_block(&self) {
+        if let Some(usage) = &mut *self.usage.lock() {
+            usage.used_blocks += 1;
+        }
+    }
+
     /// Sends a request. Does not block.
     pub(super) fn send(&self, request: Request, reply: Reply) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -167,10 +174,8 @@ impl Connection {
         if self.target.rests {
             self.used.notify_waiters();
         }
-        // Count new blocks at once: a fast writer could use up the reserve between two status
-        // replies.
-        if begins_block && let Some(usage) = &mut *self.usage.lock() {
-            usage.used_blocks += 1;
+        if begins_block {
+            self.count_block();
         }
         self.outbox.push(parts, None);
         match &self.target.helper {

@@ -104,6 +104,13 @@ impl Link {
         }
     }
 
+    /// Counts a block that another peer passes on to this one.
+    pub(super) fn count_block(&self) {
+        if let LinkState::Up(connection) = &*self.state.lock() {
+            connection.count_block();
+        }
+    }
+
     pub(super) fn is_on_this_host(&self) -> bool {
         self.is_on_this_host.load(Ordering::Relaxed)
     }

@@ -198,8 +198,12 @@ impl Peers for TcpPeers {
 
 fn send(links: &ArcSwap<Links>, peer: PeerId, request: Request) -> PeerFuture {
     let (reply, answer) = oneshot::channel();
+    let links = links.load();
+    if let Request::Relay(relay) = &request {
+        relay.next.iter().filter_map(|next| links.get(next)).for_each(|it| it.others.count_block());
+    }
     // For an unregistered peer `reply` is dropped, which results in `PeerError::NoReply`.
-    if let Some(links) = links.load().get(&peer) {
+    if let Some(links) = links.get(&peer) {
         links.send(request, reply);
     }
     answer.map(|answer| answer.unwrap_or(Err(PeerError::NoReply))).boxed()

@@ -49,12 +49,14 @@ pub(super) fn read_many(
     if sources.until < Some(now) {
         sources = Sources { until: Some(now + REMEMBERED_FOR), ..Sources::default() };
     }
-    let is_current =
-        |peer: &PeerId| !shared.outliers.lock().is_doubted(*peer, Doubt::Outdated, now);
+    let is_fit = |peer: &PeerId| {
+        let outliers = shared.outliers.lock();
+        ![Doubt::Outdated, Doubt::Late].into_iter().any(|it| outliers.is_doubted(*peer, it, now))
+    };
     for (position, &(block, range)) in ranges.iter().enumerate() {
         let (stripe, peer) =
             sources.blocks.entry(block).or_insert_with(|| match shared.expected_stripe(block) {
-                None => (None, shared.good_places(&block).first().copied().filter(is_current)),
+                None => (None, shared.good_places(&block).first().copied().filter(is_fit)),
                 stripe => (stripe, None),
             });
         let located = match stripe {
@@ -81,8 +83,7 @@ pub(super) fn read_many(
     async move {
         for (peer, batch, answer) in answers.await {
             if matches!(answer, Ok(Err(PeerError::Refused(Refusal::Invalid)))) {
-                shared.outliers.lock().doubt(peer, Doubt::Outdated, now);
-                shared.sources.lock().until = None;
+                exclude(&shared, peer, Doubt::Outdated);
             } else if let Ok(Ok(Response::Data(mut data))) = answer
                 && data.len() == batch.bytes as usize
             {
@@ -94,4 +95,10 @@ pub(super) fn read_many(
         found
     }
     .boxed()
+}
+
+/// Keeps these reads away from a peer for as long as the doubt lasts.
+pub(super) fn exclude(shared: &Shared, peer: PeerId, doubt: Doubt) {
+    shared.outliers.lock().doubt(peer, doubt, Instant::now());
+    shared.sources.lock().until = None;
 }

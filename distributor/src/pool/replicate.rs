@@ -38,17 +38,15 @@ pub(super) enum Change {
 }
 
 impl Shared {
-    /// Sends a request to each peer at once. `request` gets the position of the peer in `peers`.
+    /// Sends a request to each peer at once.
     pub(super) fn replicate(
         self: &Arc<Self>,
         peers: Vec<PeerId>,
         change: Change,
-        request: impl Fn(usize) -> Request,
+        request: impl Fn(PeerId) -> Request,
     ) -> PoolFuture<(), ReplicationError> {
-        let send = |(index, &peer): (usize, &PeerId)| {
-            self.ask(peer, request(index)).map(move |answer| (peer, answer))
-        };
-        let answers = peers.iter().enumerate().map(send).collect();
+        let send = |&peer: &PeerId| self.ask(peer, request(peer)).map(move |answer| (peer, answer));
+        let answers = peers.iter().map(send).collect();
         let write = ReplicatedWrite::new(peers.iter().copied());
         if let Change::Append(_) = change {
             return Arc::clone(self).collect(write, change, answers).boxed();

@@ -90,13 +90,13 @@ impl Field for NameRange {
 
 impl Field for DigestQuery {
     fn put(&self, out: &mut impl BufMut) {
-        (*self.peer.0.as_bytes(), self.ring.0).put(out);
+        (self.peer, self.ring.0).put(out);
         self.ranges.put(out);
     }
 
     fn take(from: &mut impl Buf) -> Option<Self> {
         let (peer, ring, ranges) = Field::take(from)?;
-        Some(Self { peer: PeerId::decode(peer), ring: RingVersion(ring), ranges })
+        Some(Self { peer, ring: RingVersion(ring), ranges })
     }
 }
 

@@ -25,15 +25,21 @@
 //! | 18 | probe   | 1: sync the disk       | padding                                                  |
 //! | 19 | synced length |                  | block                                                    |
 //! | 20 | digests |                        | peer (16 bytes), `u64` ring version, then two blocks for each range |
+//! | 21 | outline |                        | block                                                    |
+//! | 22 | gather  | 2: as for an append    | see [`delegation`](super::delegation)                    |
+//! | 23 | relay   | 2: as for an append    | likewise                                                 |
 //!
 //! Requests with epoch 0 are repairs by other daemons. See [`StoreService`](crate::StoreService) for their
 //! rules.
 
 use bytes::Bytes;
 use torus_blockstore::field::{Field, encode};
-use torus_blockstore::{Append, BlockRef, ByteRange, Epoch, Payload, Seal, VolumeId, joined_crc};
+use torus_blockstore::{
+    Append, BlockRef, ByteRange, Epoch, Gather, Payload, Seal, VolumeId, joined_crc,
+};
 use torus_metadata_core::RingVersion;
 
+use super::delegation::{Relay, Route, decode_gather, encode_gather};
 use super::digest::DigestQuery;
 use super::frame::{Body, Frame};
 use super::{LIST_MAX, PADDING, PARTS_MAX, total_length};
@@ -118,6 +124,10 @@ pub enum Request {
     SyncedLength(BlockRef),
     /// Fails under another version of the ring. A daemon before version 0.4.0 answers [`Invalid`](crate::Refusal::Invalid).
     Digests(DigestQuery),
+    /// Verifies a sealed copy, and asks for its [outline](torus_blockstore::outline). It and the next two need feature level 11.
+    Outline(BlockRef),
+    Gather(Gather),
+    Relay(Relay),
 }
 
 pub(crate) const APPEND: u8 = 1;
@@ -140,6 +150,9 @@ pub(super) const DAMAGED: u8 = 17;
 pub(super) const PROBE: u8 = 18;
 pub(super) const SYNCED_LENGTH: u8 = 19;
 pub(super) const DIGESTS: u8 = 20;
+pub(super) const OUTLINE: u8 = 21;
+pub(crate) const GATHER: u8 = 22;
+pub(crate) const RELAY: u8 = 23;
 
 /// The first flag. Its meaning depends on the op.
 const FLAG: u8 = 1;
@@ -150,9 +163,20 @@ impl Request {
     /// Whether the request may add a block to the peer's store.
     pub(crate) fn begins_block(&self) -> bool {
         match self {
-            Request::Append(append) => append.offset == 0,
+            Request::Append(Append { offset, .. })
+            | Request::Relay(Relay { append: Append { offset, .. }, .. })
+            | Request::Gather(Gather { offset, .. }) => *offset == 0,
             Request::Put { .. } => true,
             _ => false,
+        }
+    }
+
+    /// The number of bytes that the request appends, if it is a delegated append.
+    pub fn delegated_bytes(&self) -> Option<u64> {
+        match self {
+            Request::Relay(relay) => Some(relay.append.data.length() as u64),
+            Request::Gather(gather) => Some(gather.length()),
+            _ => None,
         }
     }
 
@@ -168,7 +192,7 @@ impl Request {
     /// The volume of a read of ranges, and how many blocks it touches at most.
     pub(crate) fn blocks_read(&self) -> Option<(VolumeId, u32)> {
         match self {
-            Request::Read { block, .. } => Some((block.volume, 1)),
+            Request::Read { block, .. } | Request::Outline(block) => Some((block.volume, 1)),
             Request::ReadMany(ranges) => {
                 Some((ranges.first()?.0.volume, ranges.len().try_into().ok()?))
             }
@@ -209,6 +233,16 @@ impl Request {
             }
             Request::SyncedLength(block) => (SYNCED_LENGTH, 0, encode(&block)),
             Request::Digests(query) => (DIGESTS, 0, encode(&query)),
+            Request::Outline(block) => (OUTLINE, 0, encode(&block)),
+            Request::Gather(it) => {
+                (GATHER, u8::from(it.past_cache) * PAST_CACHE, encode_gather(it))
+            }
+            Request::Relay(Relay { append, reader, next }) => {
+                let Append { block, epoch, offset, data, past_cache, .. } = append;
+                payload = data;
+                let fields = ((block, epoch, offset), Route(reader, next));
+                (RELAY, u8::from(past_cache) * PAST_CACHE, encode(&fields))
+            }
             Request::Status => (STATUS, 0, Vec::new()),
             Request::FullStatus => (FULL_STATUS, 0, Vec::new()),
             Request::ReadMany(ranges) => (READ_MANY, 0, encode(&ranges)),
@@ -231,24 +265,30 @@ impl Request {
         let Frame { head, mut body, crc } = frame;
         let known = match head.op {
             APPEND => FLAG | PAST_CACHE,
+            GATHER | RELAY => PAST_CACHE,
             STATE | LIST | PUT_PIECE | DAMAGED | PROBE => FLAG,
             _ => 0,
         };
         if head.flags & !known != 0 || head.status != 0 {
             return None;
         }
-        let flag = head.flags & FLAG != 0;
+        let (flag, past_cache) = (head.flags & FLAG != 0, head.flags & PAST_CACHE != 0);
+        let whole = body.clone();
         let fields = &mut body;
         let request = match head.op {
-            APPEND => {
+            APPEND | RELAY => {
                 let (block, epoch, offset) = Field::take(fields)?;
+                let route = if head.op == RELAY { Some(Field::take(fields)?) } else { None };
                 let data = std::mem::take(fields);
                 // Derive the CRC of the data from that of the body, by removing the fields before the data.
-                let before = crc32fast::hash(&encode(&(block, epoch, offset)));
+                let before = crc32fast::hash(&whole[..whole.len() - data.len()]);
                 let data_crc = crc ^ joined_crc(before, 0, data.len());
                 let data = Payload::new(data, data_crc);
-                let past_cache = head.flags & PAST_CACHE != 0;
-                Request::Append(Append { block, epoch, offset, data, sync: flag, past_cache })
+                let append = Append { block, epoch, offset, data, sync: flag, past_cache };
+                match route {
+                    Some(Route(reader, next)) => Request::Relay(Relay { append, reader, next }),
+                    None => Request::Append(append),
+                }
             }
             READ => {
                 let (block, ranges) = Field::take(fields)?;
@@ -291,6 +331,8 @@ impl Request {
             }
             SYNCED_LENGTH => Request::SyncedLength(Field::take(fields)?),
             DIGESTS => Request::Digests(Field::take(fields)?),
+            OUTLINE => Request::Outline(Field::take(fields)?),
+            GATHER => Request::Gather(decode_gather(fields, past_cache)?),
             STATUS => Request::Status,
             FULL_STATUS => Request::FullStatus,
             READ_MANY => Request::ReadMany(Field::take(fields)?),
@@ -329,7 +371,7 @@ impl Request {
 
 #[cfg(test)]
 mod tests {
-    use torus_blockstore::{BlockIndex, BlockKind, INodeIndex, PeerId};
+    use torus_blockstore::{BlockIndex, BlockKind, GatherPart, INodeIndex, PeerId};
 
     use super::*;
     use crate::NameRange;
@@ -358,7 +400,7 @@ mod tests {
         assert_eq!((found.head.op, found.head.flags), (op, flags));
         assert_eq!(found.body, body.concat());
         let decoded = Request::decode(found.clone()).unwrap();
-        if let Request::Append(append) = &decoded {
+        if let Request::Append(append) | Request::Relay(Relay { append, .. }) = &decoded {
             assert_eq!(append.data.crc(), crc32fast::hash(b"abc"));
         }
         assert_eq!(frame(decoded), found);
@@ -424,6 +466,34 @@ mod tests {
         let ranges = vec![NameRange { after: block(), last: block() }];
         let query = DigestQuery { peer: PeerId::decode([6; 16]), ring: RingVersion(3), ranges };
         check(Request::Digests(query), 20, 0, &[&[6; 16], THREE, BLOCK, BLOCK]);
+    }
+
+    #[test]
+    fn golden_delegation() {
+        let (block, epoch, peer) = (block(), Epoch(3), PeerId::decode([6; 16]));
+        let (start, abc): (&[u8], _) =
+            (&[BLOCK, THREE, &[2, 1, 0, 0]].concat(), Bytes::from_static(b"abc"));
+        check(Request::Outline(block), 21, 0, &[BLOCK]);
+        let parts = vec![
+            GatherPart::Bytes(abc.clone()),
+            GatherPart::Range(ByteRange { offset: 1, length: 2 }),
+        ];
+        let gather = Gather {
+            block,
+            epoch,
+            offset: 258,
+            crc: 4,
+            source: block,
+            holder: peer,
+            parts,
+            past_cache: true,
+        };
+        let parts: &[u8] = b"\xff\xff\xff\xff\x03\0\0\0abc\x01\0\0\0\x02\0\0\0";
+        check(Request::Gather(gather), 22, 2, &[start, &[4, 0, 0, 0], BLOCK, &[6; 16], parts]);
+        let append =
+            Append { block, epoch, offset: 258, data: abc.into(), sync: false, past_cache: false };
+        let relay = Relay { append, reader: peer, next: vec![PeerId::decode([7; 16])] };
+        check(Request::Relay(relay), 23, 0, &[start, &[6; 16], &[1, 0, 0, 0], &[7; 16], b"abc"]);
     }
 
     proptest::proptest! {

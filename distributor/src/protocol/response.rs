@@ -15,6 +15,8 @@
 //! | probe               | padding                                                              |
 //! | synced length       | `u32` length, or nothing if it is not known                          |
 //! | digests             | the [digest](super::digest) of each range, or of the first ones      |
+//! | outline             | the headers                                                          |
+//! | gather, relay       | a [receipt](super::delegation)                                       |
 //! | all others          | nothing                                                              |
 //!
 //! | status | error             | body                  | | status | error         | body            |
@@ -36,11 +38,12 @@ use torus_blockstore::field::{Field, encode};
 use torus_blockstore::{BlockRef, BlockState, Epoch, Payload, VolumeId};
 use torus_metadata_core::{Revision, RingVersion};
 
+use super::delegation::Receipt;
 use super::digest::Digest;
 use super::frame::{Body, Frame};
 use super::request::{
-    DAMAGED, DIGESTS, FENCE, FETCH, FULL_STATUS, LIST, PARTS, PROBE, READ, READ_MANY, STATE,
-    STATUS, SYNCED_LENGTH,
+    DAMAGED, DIGESTS, FENCE, FETCH, FULL_STATUS, GATHER, LIST, OUTLINE, PARTS, PROBE, READ,
+    READ_MANY, RELAY, STATE, STATUS, SYNCED_LENGTH,
 };
 use crate::{FrameError, Redundancy, Refusal};
 
@@ -101,6 +104,7 @@ pub enum Response {
     Parts(Vec<(BlockRef, Option<BlockState>)>),
     SyncedLength(Option<u32>),
     Digests(Vec<Digest>),
+    Receipt(Receipt),
 }
 
 /// Encodes a reply as status and body.
@@ -145,6 +149,7 @@ impl Response {
             Response::Newest(epoch) => encode(&epoch),
             Response::States(states) => encode(&states),
             Response::Parts(parts) => encode(&parts),
+            Response::Receipt(receipt) => encode(&receipt),
             Response::Digests(digests) => encode(&digests),
             Response::SyncedLength(length) => encode(&Vec::from_iter(length)),
             Response::Blocks(blocks) => {
@@ -174,7 +179,8 @@ impl Response {
 
     fn decode(op: u8, body: &mut Bytes) -> Option<Self> {
         Some(match op {
-            READ | READ_MANY | PROBE => Response::Data(std::mem::take(body)),
+            READ | READ_MANY | PROBE | OUTLINE => Response::Data(std::mem::take(body)),
+            GATHER | RELAY => Response::Receipt(Field::take(body)?),
             FETCH => {
                 let state: Option<BlockState> = Field::take(body)?;
                 Response::Fetched(state.map(|state| (state, std::mem::take(body))))
@@ -371,8 +377,9 @@ mod tests {
         };
         let older = frame(FULL_STATUS, 0, &bytes);
         assert_eq!(decode_reply(FULL_STATUS, older), Ok(Ok(Response::FullStatus(status))));
-        let bytes = [bytes, [1, 24, 25].map(u64::to_le_bytes).concat()].concat();
+        let bytes = [bytes, [1, 24, 25, 1].map(u64::to_le_bytes).concat()].concat();
         let status = Status {
+            reads_directly: true,
             is_unchecked: true,
             sustained_sync_micros: Some(24),
             sustained_read_micros: 25,
@@ -381,6 +388,13 @@ mod tests {
         check(FULL_STATUS, Ok(Response::FullStatus(status)), 0, &bytes);
         let later = frame(FULL_STATUS, 0, &[&bytes[..], &[7; 8]].concat());
         assert_eq!(decode_reply(FULL_STATUS, later), Ok(Ok(Response::FullStatus(status))));
+    }
+
+    #[test]
+    fn golden_receipt() {
+        let [took, disk] = [2, 3].map(std::time::Duration::from_micros);
+        let receipt = Response::Receipt(Receipt { peers: 1, took, disk });
+        check(RELAY, Ok(receipt), 0, &[1, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0]);
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! Which requests a user may make.
 
-use torus_blockstore::{Append, BlockKind, BlockRef, VolumeId};
+use torus_blockstore::{Append, BlockKind, BlockRef, Gather, VolumeId};
 use torus_dial::Access;
 use torus_metadata_core::ConnectedUser;
 
 use crate::service::REPAIR_EPOCH;
-use crate::{Request, StateQuery};
+use crate::{Relay, Request, StateQuery};
 
 /// Admins and operators may make all requests. Others may use their volumes, and must not pretend to be a
 /// daemon that repairs copies. Viewers may learn where the data of all volumes is, but not what it is.
@@ -21,16 +21,20 @@ pub(super) fn allows(user: &ConnectedUser, request: &Request) -> bool {
     };
     match request {
         Request::Append(Append { block, epoch, .. })
+        | Request::Relay(Relay { append: Append { block, epoch, .. }, .. })
         | Request::Seal { block, epoch, .. }
         | Request::Put { block, epoch, .. } => {
             *epoch != REPAIR_EPOCH && may(block.volume, Access::Write)
+        }
+        Request::Gather(Gather { block, epoch, source, .. }) => {
+            *epoch != REPAIR_EPOCH && may(block.volume, Access::Write) && may_read(source)
         }
         Request::Fence { volume, .. } => may(*volume, Access::Write),
         Request::Delete { epoch, blocks } => {
             let may_write = |block: &BlockRef| may(block.volume, Access::Write);
             *epoch != REPAIR_EPOCH && blocks.iter().all(may_write)
         }
-        Request::Read { block, .. } => may_read(block),
+        Request::Read { block, .. } | Request::Outline(block) => may_read(block),
         Request::ReadMany(ranges) => ranges.iter().all(|(block, _)| may_read(block)),
         Request::Fetch { block } | Request::Suspect { block } => may(block.volume, Access::Read),
         Request::SyncedLength(block) => may_see(block.volume),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -23,7 +24,7 @@ use crate::counters::Counted;
 use crate::outbox::Outbox;
 use crate::protocol::frame::{self, Body, Frame, FrameReader, Head, NOTICE, REPLY};
 use crate::protocol::hello::{Hello, Welcome};
-use crate::protocol::{APPEND, BODY_EXTRA, LIST_MAX, encode_reply};
+use crate::protocol::{APPEND, BODY_EXTRA, GATHER, LIST_MAX, RELAY, encode_reply};
 use crate::{FrameError, Refusal, Request, Response};
 
 /// The timeout for the handshake.
@@ -78,7 +79,7 @@ impl ReplyTo {
 
     /// Releases the budget for the data of an append, except for one unit.
     pub(super) fn release_payload(&mut self) {
-        if self.head.op == APPEND {
+        if matches!(self.head.op, APPEND | RELAY | GATHER) {
             drop(self.permit.split(self.permit.num_permits().saturating_sub(1)));
         }
     }
@@ -107,6 +108,7 @@ pub(super) async fn serve(
     let service = server.service();
     let block_size = service.store().geometry().block_size;
     welcome(server.identity(), block_size, service.is_usable(), &hello, &outbox)?;
+    server.inner.direct.get().inspect(|direct| direct.serve_on(&Handle::current()));
     let mut session = Session {
         server,
         outbox: Arc::clone(&outbox),
@@ -273,7 +275,7 @@ impl Session<'_> {
     /// The largest possible size of the reply, in bytes.
     fn reply_bytes(&self, request: &Request) -> u64 {
         match request {
-            Request::Fetch { .. } => self.block_size.into(),
+            Request::Fetch { .. } | Request::Outline(_) => self.block_size.into(),
             Request::List { .. } | Request::Damaged { .. } => LIST_MAX as u64 * 36,
             Request::Digests(query) => query.ranges.len() as u64 * 16,
             Request::Parts(_) | Request::Probe { .. } => BODY_EXTRA.into(),

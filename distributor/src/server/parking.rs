@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::task::{JoinSet, spawn_blocking};
-use torus_blockstore::{Append, Epoch, VolumeId};
+use torus_blockstore::{Append, Epoch, Gather, VolumeId};
 
 use super::{PeerServer, Responder};
 use crate::Request;
@@ -46,6 +46,7 @@ impl Parking {
 fn volume_of(request: &Request) -> Option<VolumeId> {
     match request {
         Request::Append(Append { block, .. })
+        | Request::Gather(Gather { block, .. })
         | Request::Seal { block, .. }
         | Request::Put { block, .. }
         | Request::Read { block, .. }

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use bytes::{Bytes, BytesMut};
 use torus_blockstore::{BlockRef, BlockState, BlockStore, ByteRange, LARGE_TRANSFER, Seal};
 
-use super::to_refusal;
+use super::{StoreService, to_refusal};
 use crate::Refusal;
 use crate::protocol::{BODY_EXTRA, total_length};
 
@@ -135,6 +135,23 @@ fn around_lost_sectors(store: &dyn BlockStore, block: BlockRef, length: u32) -> 
     let reads = |offset| store.read(block, offset, &mut [0]).is_ok();
     let is_lasting = !lost.is_empty() && !lost.into_iter().any(reads);
     (is_lasting && reads(good?) && store.check_reads().is_ok()).then(|| data.into())
+}
+
+impl StoreService {
+    /// Reads through the page cache, as the block's pages are about to be gathered.
+    pub(super) fn outline(&self, block: BlockRef) -> Result<Bytes, Refusal> {
+        self.client_load.add_requests(1);
+        check_readable(&*self.store, block)?;
+        let seal = self.store.state(block).and_then(BlockState::seal).ok_or(Refusal::Invalid)?;
+        let whole = ByteRange { offset: 0, length: seal.length };
+        let data = read(&*self.store, block, &[whole], false);
+        let data = data.inspect_err(|it| self.suspect_unreadable(block, it))?.unwrap_or_default();
+        if crc32fast::hash(&data) != seal.crc {
+            self.suspect(block);
+            return Err(Refusal::Corrupt);
+        }
+        torus_blockstore::outline(&data).ok_or(Refusal::Invalid)
+    }
 }
 
 /// Reads a sealed block from the disk. Fails if its checksum is wrong.

@@ -57,7 +57,10 @@ fn appends_are_ordered_and_replies_are_sent_when_due() {
     let (service, _) = service();
     check(&service, append(1, 0, "abc", false), expect!["Done Now"]);
     check(&service, append(1, 3, "def", true), expect!["Done AfterSync"]);
-    check(&service, append(1, 3, "def", true), expect!["BadOffset"]);
+    check(&service, append(1, 3, "def", true), expect!["Done AfterSync"]);
+    check(&service, append(1, 3, "dex", true), expect!["BadOffset"]);
+    check(&service, append(1, 3, "defg", true), expect!["BadOffset"]);
+    check(&service, append(1, 3, "", true), expect!["BadOffset"]);
     check(&service, append(1, 6, "", true), expect!["Done AfterSync"]);
     check(&service, append(1, 9, "", true), expect!["BadOffset"]);
     check(&service, seal(1, "abcdef"), expect!["Done AfterSync"]);

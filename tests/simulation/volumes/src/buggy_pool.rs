@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use torus_blockstore::{
-    Append, BlockPool, BlockRef, BlockState, ByteRange, Epoch, PeerId, Placement, PoolError,
-    PoolFuture, Protection, ReplicationError, Seal, Space, VolumeId,
+    Append, BlockPool, BlockRef, BlockState, ByteRange, Delegate, Epoch, PeerId, Placement,
+    PoolError, PoolFuture, Protection, ReplicationError, Seal, Space, VolumeId,
 };
 
 use super::mutation::Mutation;
@@ -97,6 +97,10 @@ impl BlockPool for BuggyPool {
             }
         }
         .boxed()
+    }
+
+    fn delegate(&self) -> Option<&dyn Delegate> {
+        self.inner.delegate()
     }
 
     fn seal(

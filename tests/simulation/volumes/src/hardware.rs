@@ -72,6 +72,7 @@ impl Hardware {
 pub(crate) fn request_bytes(request: &Request) -> usize {
     match request {
         Request::Append(append) => append.data.length(),
+        Request::Relay(relay) => relay.append.data.length(),
         Request::Put { data, .. } => data.len(),
         Request::Probe { .. } => 32 << 10,
         _ => 0,

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
+use torus_blockstore::{Append, Gather};
 use torus_blockstore::{BlockRef, DiskClass, PeerId};
+use torus_distributor::Relay;
 use torus_distributor::Request;
 use torus_simulation::Chance;
 
@@ -120,6 +122,12 @@ impl Witness {
                 let end = (append.block, append.offset + u32::try_from(length).ok()?);
                 lock(&self.0).appended.extend((length > 0).then_some(end));
                 append.sync.then_some(end)
+            }
+            Request::Relay(Relay { append: Append { block, offset, .. }, .. })
+            | Request::Gather(Gather { block, offset, .. }) => {
+                let length = u32::try_from(request.delegated_bytes()?).ok()?;
+                lock(&self.0).appended.push((*block, offset + length));
+                None
             }
             Request::Seal { block, seal, .. } => Some((*block, seal.length)),
             Request::Put { block, data, .. } => Some((*block, data.len().try_into().ok()?)),

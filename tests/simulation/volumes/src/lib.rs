@@ -141,6 +141,9 @@ fn op_number(request: &Request) -> u64 {
         Request::SyncedLength(_) => 19,
         Request::Probe { .. } => 18,
         Request::Digests(_) => 20,
+        Request::Outline(_) => 21,
+        Request::Gather(_) => 22,
+        Request::Relay(_) => 23,
     }
 }
 

@@ -393,6 +393,10 @@ fn with_newest_epoch(fences: &FenceTable, request: Request) -> Request {
         Request::Append(append) => {
             Request::Append(Append { epoch: newest(append.block.volume, append.epoch), ..append })
         }
+        Request::Relay(mut relay) => {
+            relay.append.epoch = newest(relay.append.block.volume, relay.append.epoch);
+            Request::Relay(relay)
+        }
         Request::Seal { block, epoch, seal } => {
             Request::Seal { block, epoch: newest(block.volume, epoch), seal }
         }

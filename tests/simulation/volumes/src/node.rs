@@ -4,6 +4,7 @@
 //!
 //! A crash ends the process and loses any part of the unsynced data.
 
+mod delegation;
 mod trace;
 
 use std::path::Path;
@@ -17,8 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use torus_blockstore::{
-    BlockStore, DataFile, Disk, Error, FenceTable, Mfile, MfileOptions, PeerId, PeerIdentity,
-    SimDisk,
+    DataFile, Disk, Error, FenceTable, Mfile, MfileOptions, PeerId, PeerIdentity, SimDisk,
 };
 use torus_distributor::{
     Attempt, Due, PeerSession, Peers, Rebalancer, Refusal, Request, Response, Stall, StoreService,
@@ -88,6 +88,7 @@ pub(crate) struct Incarnation {
 
 /// Tasks that run beside the server and end with it.
 struct BackgroundTasks {
+    peers: SimPeers,
     _rebalancer: Rebalancer,
     _session: PeerSession,
     _tasks: Vec<AbortOnDropHandle<()>>,
@@ -280,9 +281,9 @@ impl Node {
                 return false;
             }
         };
-        let dyn_store = Arc::clone(&store) as Arc<dyn BlockStore>;
         let fences = Arc::new(fences);
-        let store_service = Arc::new(StoreService::new(dyn_store, Arc::clone(&fences)));
+        let store_service =
+            Arc::new(StoreService::new(Arc::clone(&store) as _, Arc::clone(&fences)));
         store_service.hold_until_checked();
         let process = Process::new(self.host(), number);
         let (waiting, queue) = mpsc::unbounded_channel();
@@ -310,23 +311,25 @@ impl Node {
             Arc::clone(&metadata),
             Arc::clone(self).attempts(&incarnation),
         );
-        tasks.push(AbortOnDropHandle::new(tokio::spawn(
-            Arc::clone(self).close_while_stalled(Arc::clone(&incarnation)),
-        )));
+        let closing = Arc::clone(self).close_while_stalled(Arc::clone(&incarnation));
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(closing)));
         let rebalancer = Rebalancer::start_over(
             self.peer,
             store_service,
-            Arc::new(peers) as Arc<dyn Peers>,
+            Arc::new(peers.clone()) as Arc<dyn Peers>,
             metadata,
             view,
             StoreWork::InPlace,
             number,
         );
-        tasks.push(AbortOnDropHandle::new(tokio::spawn(
-            Arc::clone(self).sync_loop(Arc::clone(&incarnation), queue),
-        )));
-        *lock(&incarnation.background) =
-            Some(BackgroundTasks { _rebalancer: rebalancer, _session: session, _tasks: tasks });
+        let syncing = Arc::clone(self).sync_loop(Arc::clone(&incarnation), queue);
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(syncing)));
+        *lock(&incarnation.background) = Some(BackgroundTasks {
+            peers,
+            _rebalancer: rebalancer,
+            _session: session,
+            _tasks: tasks,
+        });
         self.context.trace.note("node starts", &[self.index.into(), number]);
         true
     }
@@ -432,6 +435,10 @@ impl Node {
         if !incarnation.store_service.is_usable() {
             return requester.answer(Err(Refusal::Disk));
         }
+        if request.delegated_bytes().is_some() {
+            tokio::spawn(Arc::clone(self).take_on(Arc::clone(incarnation), request, requester));
+            return;
+        }
         let in_place = match &request {
             Request::Append(_)
             | Request::Suspect { .. }
@@ -446,7 +453,8 @@ impl Node {
         }
         let (node, incarnation) = (Arc::clone(self), Arc::clone(incarnation));
         tokio::spawn(async move {
-            if matches!(request, Request::Read { .. } | Request::ReadMany(_)) {
+            if matches!(request, Request::Read { .. } | Request::ReadMany(_) | Request::Outline(_))
+            {
                 node.context.hardware.use_disk(node.host(), true).await;
             }
             node.disk_time(0..4).await;

@@ -1,0 +1,102 @@
+//! Delegated appends between servers over TCP.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use torus_blockstore::{BlockPool, BlockRef, BlockState, BlockStore, Delegate, Epoch, PeerId};
+
+use super::*;
+use crate::TcpPeers;
+use crate::testing::{BLOCK_SIZE, CLUSTER, Cluster, Node, block, eventually, peer, volume};
+
+/// Three peers that are connected to each other, and to the client.
+async fn start() -> (Cluster, Vec<Arc<dyn Peers>>) {
+    let cluster = Cluster::start(3, 3, 3).await;
+    cluster.create_volume(1, None).await;
+    let connect = |node: &Node| {
+        let peers =
+            TcpPeers::start(CLUSTER, BLOCK_SIZE, Some(node.server.clone()), cluster.view.peers());
+        let peers: Arc<dyn Peers> = Arc::new(peers);
+        node.server.delegate_among(&peers);
+        peers
+    };
+    let all =
+        Vec::from_iter(cluster.nodes.iter().map(connect).chain([Arc::clone(cluster.pool.peers())]));
+    eventually("all are up", || all.iter().all(|it| (1..=3).all(|n| it.is_up(peer(n))))).await;
+    (cluster, all)
+}
+
+fn content(node: &Node, block: BlockRef) -> Option<Vec<u8>> {
+    let BlockState::Open { length } = node.store.state(block)? else { return None };
+    let mut bytes = vec![0; length as usize];
+    node.store.read(block, 0, &mut bytes).unwrap();
+    Some(bytes)
+}
+
+/// Relays a block from peer 1 through 2 to 3. Returns how many have confirmed it.
+async fn relay(cluster: &Cluster, index: u64) -> Result<u32, PeerError> {
+    let data = Bytes::from_static(b"stream").into();
+    let append = Append {
+        block: block(index),
+        epoch: Epoch(1),
+        offset: 0,
+        data,
+        sync: false,
+        past_cache: false,
+    };
+    let relay = Relay { append, reader: peer(1), next: vec![peer(2), peer(3)] };
+    match cluster.pool.peers().request(peer(1), Request::Relay(relay)).await? {
+        Response::Receipt(receipt) => Ok(receipt.peers),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_receipt_counts_only_the_peers_up_to_the_first_that_has_failed() {
+    let (mut cluster, _peers) = start().await;
+    assert_eq!(relay(&cluster, 1).await, Ok(3));
+    assert_eq!(relay(&cluster, 1).await, Ok(3), "a repetition changes nothing");
+    assert!(cluster.nodes.iter().all(|node| content(node, block(1)).unwrap() == b"stream"));
+
+    cluster.pool.delete(vec![peer(1)], vec![block(1)], Epoch(1)).await.unwrap();
+    assert_eq!(relay(&cluster, 1).await, Err(Refusal::Deleted.into()));
+    cluster.pool.fence(peer(3), volume(1), Epoch(2)).await.unwrap();
+    assert_eq!(relay(&cluster, 2).await, Ok(2));
+    assert!(!cluster.nodes[2].holds(block(2)));
+    cluster.nodes[1].kill().await;
+    assert_eq!(relay(&cluster, 3).await, Ok(1));
+}
+
+/// Lets all peers append "<cd-a" to a new block. Returns those that lack it.
+async fn gather(cluster: &Cluster, index: u64, holder: PeerId) -> Vec<PeerId> {
+    let range = |offset, length| GatherPart::Range(ByteRange { offset, length });
+    let text = |text: &'static str| GatherPart::Bytes(text.into());
+    let gather = Gather {
+        block: block(index),
+        epoch: Epoch(1),
+        offset: 0,
+        crc: crc32fast::hash(b"<cd-a"),
+        source: block(1),
+        holder,
+        parts: vec![text("<"), range(2, 2), text("-"), range(0, 1)],
+        past_cache: false,
+    };
+    let lacking =
+        cluster.pool.gather((1..=3).map(peer).collect(), gather, pending().boxed()).await.lacking;
+    for node in &cluster.nodes {
+        let expected = (!lacking.contains(&node.peer)).then(|| b"<cd-a".to_vec());
+        assert_eq!(content(node, block(index)), expected);
+    }
+    lacking
+}
+
+#[tokio::test]
+async fn a_peer_gathers_from_its_own_copy_or_that_of_the_holder_and_never_stores_wrong_bytes() {
+    let (cluster, _peers) = start().await;
+    cluster.nodes[0].store.put(block(1), b"abcd").unwrap();
+    cluster.nodes[1].store.put(block(1), b"abXd").unwrap();
+    assert_eq!(gather(&cluster, 2, peer(1)).await, []);
+    assert_eq!(gather(&cluster, 3, peer(2)).await, [peer(2), peer(3)]);
+    assert!(cluster.nodes[1].server.service().suspects().await.contains(&block(1)));
+}
