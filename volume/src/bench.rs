@@ -123,6 +123,7 @@ pub fn log(criterion: &mut Criterion) {
                     PoolOp::Append { append, end, .. } => {
                         log.acknowledged(append.block.index, end, append.sync);
                     }
+                    PoolOp::Gather { .. } => unreachable!("nothing is copied"),
                     PoolOp::Seal { block, .. } => log.sealed(block.index),
                 }
             }

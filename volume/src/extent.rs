@@ -203,6 +203,14 @@ impl Leaf {
         }
     }
 
+    /// A location in each run, or more. Quicker than a [lookup](Self::lookup) of all pages.
+    pub(crate) fn locations(&self) -> Vec<Location> {
+        match self {
+            Self::Sparse(extents) => extents.iter().map(|extent| extent.location).collect(),
+            Self::Dense(all) => all.iter().copied().filter(|it| *it != UNMAPPED).collect(),
+        }
+    }
+
     /// Whether nothing is mapped.
     pub(crate) fn is_empty(&self) -> bool {
         match self {

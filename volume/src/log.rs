@@ -3,32 +3,34 @@
 //!
 //! Pure: it returns the operations to send to peers, and the driver reports their results. It keeps
 //! the content of every unsealed block in memory. So reads of these blocks need no peer, and a
-//! block whose peers fail can be stored on others.
+//! block whose peers fail can be stored on others. Of [gathered](gather) pages, it keeps the originals' places.
 //!
 //! [`Log::check`] has its invariants.
 
 mod check;
 mod encode;
+mod gather;
 mod timekeeper;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use torus_blockstore::{
-    Append, BlockIndex, BlockKind, BlockRef, Epoch, INodeIndex, Payload, PeerId, Seal, VolumeId,
-    joined_crc,
+    Append, BlockIndex, BlockKind, BlockRef, Epoch, Gather, INodeIndex, Payload, PeerId, Seal,
+    VolumeId, joined_crc,
 };
 use torus_metadata_core::Head;
 
 use self::encode::Encoded;
 pub(crate) use self::encode::encode;
+pub(crate) use self::gather::Sourced;
 pub(crate) use self::timekeeper::Timekeeper;
 use crate::extent::StoredRun;
 use crate::key::VolumeKey;
 use crate::map::Map;
 use crate::overlay::{Batch, Overlay, Room, Untried};
 use crate::reach::Reach;
-use crate::record::{Place, UNIT, encode_clock};
+use crate::record::{PAGE, Place, UNIT, encode_clock};
 
 /// An unsealed block.
 #[derive(Debug)]
@@ -38,7 +40,7 @@ pub(crate) struct OpenBlock {
     /// Number in the block table.
     number: u32,
     /// Content by offset.
-    pieces: BTreeMap<u32, Bytes>,
+    pieces: BTreeMap<u32, Part>,
     length: u32,
     /// Bytes that compression has saved.
     saved: u32,
@@ -56,6 +58,14 @@ pub(crate) struct OpenBlock {
     last_record: u32,
 }
 
+/// A part of the content of a block.
+#[derive(Clone, Debug)]
+pub(crate) enum Part {
+    Bytes(Bytes),
+    /// A page with the same bytes as this one in a sealed block.
+    Copy(StoredRun),
+}
+
 /// A block that these peers have sealed. A read at `offset` shows whether they still have it.
 #[derive(Clone, Debug)]
 pub(crate) struct Witness {
@@ -70,14 +80,40 @@ pub(crate) struct BlockContent {
     pub(crate) block: BlockRef,
     pub(crate) peers: Vec<PeerId>,
     pub(crate) seal: Seal,
-    pub(crate) data: Vec<Bytes>,
+    pub(crate) data: Vec<Part>,
 }
 
 /// An operation for the peers of a block.
 #[derive(Debug)]
 pub(crate) enum PoolOp {
     Append { peers: Vec<PeerId>, append: Append, end: u32 },
+    Gather { peers: Vec<PeerId>, gather: Gather, end: u32 },
     Seal { peers: Vec<PeerId>, block: BlockRef, seal: Seal },
+}
+
+impl PoolOp {
+    pub(crate) fn block(&self) -> BlockRef {
+        match self {
+            Self::Append { append: Append { block, .. }, .. }
+            | Self::Gather { gather: Gather { block, .. }, .. }
+            | Self::Seal { block, .. } => *block,
+        }
+    }
+
+    pub(crate) fn peers(&self) -> &[PeerId] {
+        let (Self::Append { peers, .. } | Self::Gather { peers, .. } | Self::Seal { peers, .. }) =
+            self;
+        peers
+    }
+
+    /// The number of bytes that it appends.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Append { append: Append { offset, .. }, end, .. }
+            | Self::Gather { gather: Gather { offset, .. }, end, .. } => (end - offset) as usize,
+            Self::Seal { .. } => 0,
+        }
+    }
 }
 
 /// The blocks of a committed window: consecutive indexes with the peers of each.
@@ -272,13 +308,7 @@ impl Log {
             {
                 let mut next_place = |block: &OpenBlock| {
                     self.sequence += 1;
-                    Place {
-                        block: block.block,
-                        epoch: self.identity.epoch,
-                        sequence: self.sequence,
-                        offset: block.length,
-                        previous: if block.length == 0 { self.last } else { None },
-                    }
+                    block.place(self.identity.epoch, self.sequence, self.last)
                 };
                 let stamp = overlay.take_stamp();
                 if let Some(time) = self.time.as_mut().filter(|_| room.used > block.length) {
@@ -358,9 +388,23 @@ impl Log {
     /// Bytes of an unsealed block from `offset` on; whole pages.
     pub(crate) fn read(&self, block: BlockRef, offset: u32) -> Option<Bytes> {
         let block = self.open.iter().find(|open| open.block == block)?;
-        let (start, piece) = block.pieces.range(..=offset).next_back()?;
+        let (start, Part::Bytes(piece)) = block.pieces.range(..=offset).next_back()? else {
+            return None;
+        };
         let from = (offset - start) as usize;
         (from < piece.len()).then(|| piece.slice(from..))
+    }
+
+    /// The original of the gathered page at `offset` of an unsealed block.
+    pub(crate) fn original(&self, block: BlockRef, offset: u32) -> Option<StoredRun> {
+        let block = self.open.iter().find(|open| open.block == block)?;
+        if let Part::Copy(original) = block.pieces.get(&offset)? { Some(*original) } else { None }
+    }
+
+    /// The content of one append to an unsealed block.
+    pub(crate) fn parts(&self, index: BlockIndex, range: std::ops::Range<u32>) -> Vec<Part> {
+        let block = self.open.iter().filter(|open| open.block.index == index);
+        block.flat_map(|it| it.pieces.range(range.clone())).map(|(_, part)| part.clone()).collect()
     }
 
     /// Makes sure that the last block has room for a record: closes a full one and opens the next.
@@ -371,13 +415,15 @@ impl Log {
         map: &mut Map,
         ops: &mut Vec<PoolOp>,
     ) -> bool {
-        let Identity { volume, inode, .. } = self.identity;
         let empty = self.empty_room();
         let is_timed = self.time.is_some();
         let room = self.last_open().map(|it| it.room(&empty, is_timed, overlay));
-        if room.is_some_and(|room| overlay.fits(room)) {
-            return true;
-        }
+        room.is_some_and(|room| overlay.fits(room)) || self.open_next(map, ops)
+    }
+
+    /// Closes the last block, and opens the next one if the windows have any.
+    fn open_next(&mut self, map: &mut Map, ops: &mut Vec<PoolOp>) -> bool {
+        let Identity { volume, inode, .. } = self.identity;
         ops.extend(self.close_block(map));
         let Some((index, peers)) = self.blocks_left.pop_front() else { return false };
         let block = BlockRef { volume, kind: BlockKind::Data, inode, index };
@@ -466,22 +512,32 @@ impl OpenBlock {
         Room { used: self.length + if needs_clock { UNIT } else { 0 }, ..*empty }
     }
 
+    /// The place of its next record. The log has ended at `last` so far.
+    fn place(&self, epoch: Epoch, sequence: u64, last: Option<(BlockIndex, u32)>) -> Place {
+        let previous = last.filter(|_| self.length == 0);
+        Place { block: self.block, epoch, sequence, offset: self.length, previous }
+    }
+
+    fn add_part(&mut self, part: Part) {
+        assert!(self.seal.is_none(), "{} is closed, but gets a record", self.block);
+        let length = if let Part::Bytes(bytes) = &part { bytes.len() as u32 } else { PAGE };
+        self.pieces.insert(self.length, part);
+        self.length += length;
+    }
+
     fn add_clock(&mut self, sequence: u64, record: Bytes, pieces: &mut Payload) {
-        self.pieces.insert(self.length, record.clone());
-        self.length += UNIT;
+        self.add_part(Part::Bytes(record.clone()));
         pieces.push(record);
         self.records.push_back((self.length, sequence));
     }
 
     /// Adds a record and appends its bytes to `pieces`.
     fn add_record(&mut self, sequence: u64, record: Encoded, batch: Batch, pieces: &mut Payload) {
-        assert!(self.seal.is_none(), "{} is closed, but gets a record", self.block);
         let Encoded { header, crcs, first } = record;
         self.last_record = self.length;
         self.saved += first.saved(batch.pages as u32);
         for piece in std::iter::once(&header).chain(&batch.data) {
-            self.pieces.insert(self.length, piece.clone());
-            self.length += piece.len() as u32;
+            self.add_part(Part::Bytes(piece.clone()));
         }
         pieces.push(header);
         pieces.push_pages(batch.data, &crcs);
@@ -517,4 +573,4 @@ impl OpenBlock {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -2,6 +2,7 @@
 
 mod batch;
 mod filling;
+mod outline;
 mod remains;
 mod whole;
 
@@ -15,6 +16,7 @@ use torus_blockstore::{ByteRange, PeerId, PoolError};
 use torus_metadata_core::VolumeFormat;
 
 use self::filling::{is_to_come, wait_for_page};
+pub(crate) use self::outline::{read_outline, read_parts};
 pub(crate) use self::remains::Remains;
 pub(crate) use self::whole::read_whole;
 use crate::cluster::Cluster;
@@ -130,6 +132,11 @@ impl StoredRun {
             cipher.and_then(|_| decode_header(&log.read(block, start)?, block, start).ok());
         let mut pieces = Vec::new();
         while at < end {
+            if let Some(original) = log.original(self.block, at) {
+                pieces.push(Piece::Stored(original));
+                at += PAGE;
+                continue;
+            }
             let mut piece = log.read(self.block, at)?;
             piece.truncate((end - at) as usize);
             let before = (at - offset) / PAGE;

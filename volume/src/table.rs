@@ -106,6 +106,8 @@ pub(crate) struct BlockTable {
     dead: BTreeSet<u32>,
     /// How many of the dead blocks are of this volume.
     own_dead: u64,
+    /// How many of them were removed since the table was loaded.
+    own_removed: u64,
     /// Sealed blocks of this volume, in loaded parts, of at most `short_length` bytes.
     short: BTreeSet<u32>,
     short_length: u32,
@@ -139,6 +141,7 @@ impl BlockTable {
             free,
             dead,
             own_dead: 0,
+            own_removed: 0,
             short,
             short_length: 0,
             dirty,
@@ -294,6 +297,11 @@ impl BlockTable {
         self.own_dead
     }
 
+    /// The same, with those that were removed since the table was loaded.
+    pub(crate) fn own_deaths(&self) -> u64 {
+        self.own_removed + self.own_dead
+    }
+
     /// Finds [short blocks](Self::short_blocks) of at most `length` bytes from now on.
     pub(crate) fn track_short(&mut self, length: u32) {
         self.short_length = length;
@@ -326,7 +334,7 @@ impl BlockTable {
     /// deleted when a checkpoint without them is committed.
     pub(crate) fn take_dead(&mut self) -> Vec<BlockRef> {
         let mut own = Vec::new();
-        self.own_dead = 0;
+        self.own_removed += std::mem::take(&mut self.own_dead);
         for number in std::mem::take(&mut self.dead) {
             self.short.remove(&number);
             let Some(&slot) = self.find(number) else { continue };

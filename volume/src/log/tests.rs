@@ -9,15 +9,15 @@ use torus_blockstore::{BlockSpec, INodeRef};
 /// Blocks of 64 KiB: a header and 15 pages fill one.
 const BLOCK_SIZE: u32 = 64 * 1024;
 
-struct Harness {
-    log: Log,
-    overlay: Overlay,
-    map: Map,
+pub(crate) struct Harness {
+    pub(crate) log: Log,
+    pub(crate) overlay: Overlay,
+    pub(crate) map: Map,
     output: String,
 }
 
 impl Harness {
-    fn new(blocks: usize) -> Self {
+    pub(crate) fn new(blocks: usize) -> Self {
         let identity = Identity {
             volume: VolumeId::new(1).unwrap(),
             inode: INodeIndex(2),
@@ -43,6 +43,7 @@ impl Harness {
                     let sync = if append.sync { " sync" } else { "" };
                     format!(" [{} {}..{end}{sync}]", append.block.index.0, append.offset)
                 }
+                PoolOp::Gather { .. } => unreachable!("the scripts copy nothing"),
                 PoolOp::Seal { block, seal, .. } => {
                     format!(" [seal {} at {}]", block.index.0, seal.length)
                 }
@@ -190,7 +191,10 @@ fn unsealed_blocks_are_read_from_memory() {
     let content = harness.log.close_all_blocks(&mut harness.map);
     assert_eq!(content[0].seal.length, 512 + 8192);
     let mut crc = crc32fast::Hasher::new();
-    content[0].data.iter().for_each(|piece| crc.update(piece));
+    for part in &content[0].data {
+        let Part::Bytes(bytes) = part else { panic!("{part:?}") };
+        crc.update(bytes);
+    }
     assert_eq!(content[0].seal.crc, crc.finalize());
 }
 

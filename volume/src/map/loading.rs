@@ -53,8 +53,7 @@ impl Map {
             }
             ObjectName::Leaf(number) => {
                 let content = Leaf::decode(bytes)?;
-                let mut locations = Vec::new();
-                content.lookup(0, LEAF_PAGES as u16, |run| locations.extend(run.location));
+                let locations = content.locations();
                 if let Some(Slot::Loading { leaf, .. }) = self.leaves.get_mut(&number) {
                     *leaf = Some(content);
                     self.await_parts(Waiter::Leaf(number), locations.into_iter());

@@ -23,7 +23,7 @@ impl Room {
     }
 
     /// How many pages fit into a plain record.
-    fn pages(self) -> usize {
+    pub(crate) fn pages(self) -> usize {
         (self.bytes().saturating_sub(max_header(self.is_encrypted)) / PAGE) as usize
     }
 

@@ -17,7 +17,7 @@ use super::preload::{Preload, load_map};
 use super::{BlockCopy, Chain, LogBlock, Records, best_copy, log_blocks};
 use crate::checkpoint::LoadError;
 use crate::cluster::Cluster;
-use crate::log::{BlockContent, Timekeeper};
+use crate::log::{BlockContent, Part, Timekeeper};
 use crate::map::{Budget, Map};
 use crate::overlay::Overlay;
 use crate::planted::{InjectedBug, is_planted};
@@ -505,7 +505,8 @@ impl Recovery<'_> {
     async fn seal(&self, found: Found, seal: Seal) -> Result<(), OpenError> {
         let data = found.bytes.slice(..seal.length as usize);
         let Found { block, peers, .. } = found;
-        let content = BlockContent { block, peers: peers.clone(), seal, data: vec![data] };
+        let content =
+            BlockContent { block, peers: peers.clone(), seal, data: vec![Part::Bytes(data)] };
         let failed = self.cluster.seal_on(&content, &peers).await?;
         let sealed: Vec<_> = peers.iter().copied().filter(|it| !failed.contains(it)).collect();
         if peers.is_empty() || self.cluster.are_enough(&sealed).await {

@@ -51,7 +51,6 @@ impl Admission {
     }
 }
 
-/// Accepted bytes that peers have not acknowledged, or that a flush has sent beyond the limit of unsealed blocks.
 fn buffered(cx: &Context, writes: &Overlay) -> usize {
-    writes.bytes() + cx.log.unacknowledged().max(cx.unsealed_excess())
+    writes.bytes() + cx.buffered()
 }

@@ -33,6 +33,13 @@ pub(super) enum Adopted {
     OfAncestor,
 }
 
+impl Context {
+    /// Whether the volume has a forwarding of its own that the map has not adopted.
+    pub(super) fn awaits_adoption(&self) -> bool {
+        !self.cluster.needed_forwardings(self.volume()).is_empty()
+    }
+}
+
 impl Adopting {
     /// Something has happened that may allow a step.
     pub(super) fn wake(&mut self) {

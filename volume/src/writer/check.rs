@@ -61,7 +61,7 @@ impl Writer {
             assert_eq!(block, None, "the history keeps a block that is deleted");
         }
         // The table names the sources of a forwarding until the map has adopted it.
-        if self.cx.cluster.needed_forwardings(volume).is_empty() {
+        if !self.cx.awaits_adoption() {
             for (_, entry) in self.cx.map.table.iter().filter(|(_, entry)| entry.live > 0) {
                 assert!(!blocks.contains(&entry.block), "the map still names {entry:?}");
             }

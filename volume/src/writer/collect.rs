@@ -5,6 +5,8 @@
 //! client. A copy does not change the volume's content, so a recovery finds the same data with or
 //! without it.
 //!
+//! Where it can, the writer reads only the headers of a victim, and the peers [gather](crate::log) its pages.
+//!
 //! Short blocks, which checkpoints leave, are merged in the same way. That is also done before a volume
 //! is closed if there are many, as some volumes are never open for long.
 
@@ -16,16 +18,17 @@ use torus_blockstore::{BlockRef, Space};
 use torus_metadata_core::{Snapshot, Volume, VolumeFormat};
 
 use super::context::Context;
-use super::copies::append_copies;
-use super::event::{Event, Victim};
+use super::copies::{append_copies, gather_copies};
+use super::event::{Event, Pages, Victim};
 use super::pace::Collection;
 use super::paging::Paging;
 use super::space::FreeSpace;
 use crate::compression::Frames;
 use crate::extent::StoredRun;
 use crate::garbage::{GarbageLimit, Survey, has_excess_garbage, spare_garbage};
-use crate::read::read_whole;
-use crate::record::ExtentKind;
+use crate::log::Sourced;
+use crate::read::{read_outline, read_whole};
+use crate::record::{ExtentKind, Header};
 use crate::snapshot_position::SnapshotPosition;
 use crate::status::Status;
 use crate::table::MERGED_AT_ONCE;
@@ -158,7 +161,7 @@ impl Collector {
             is_running: self.has_victims() || !self.surveys.is_empty(),
             is_cold: space.cools_early(),
             missing: to_free,
-            dead: dead_bytes(cx, 0),
+            dead: cx.map.table.own_deaths() * u64::from(cx.block_size()),
             copied: cx.map.written.copied,
         };
         space.pace.update(collection, space.newest(), Instant::now());
@@ -182,11 +185,15 @@ impl Collector {
     }
 
     fn has_room_for_victim(&self, cx: &Context, space: &FreeSpace, inputs: Inputs) -> bool {
-        let open = (self.reading + self.read.len()) as u64;
-        let taken = || dead_bytes(cx, inputs.pending_blocks) + open * u64::from(cx.block_size());
-        !space.cools_early()
-            || inputs.is_closing
-            || taken() < space.for_cold_victims(Instant::now())
+        let open = (self.reading + self.read.len()) as u64 * u64::from(cx.block_size());
+        if inputs.is_closing {
+            true
+        } else if space.cools_early() {
+            dead_bytes(cx, inputs.pending_blocks) + open < space.for_cold_victims(Instant::now())
+        } else {
+            // While dead blocks are about to be freed, the last free space is for the writes that go on meanwhile.
+            inputs.undeleted_blocks == 0 || space.newest().free > space.pace.allowance() + open
+        }
     }
 
     /// Whether there is more garbage than is allowed on full peers. Copying frees only whole blocks.
@@ -312,7 +319,16 @@ impl Collector {
         }
         let cluster = cx.cluster.clone();
         let began = Instant::now();
-        let read = async move { read_whole(&cluster, block, seal.length).await };
+        // The originals of another volume's pages may be compacted or deleted before the copies are sealed.
+        let may_gather = cx.may_gather() && block.volume == cx.volume();
+        let read = async move {
+            if may_gather && let Some((headers, holder)) = read_outline(&cluster, block, seal).await
+            {
+                return Some((headers, Pages::With(holder)));
+            }
+            let (headers, bytes) = read_whole(&cluster, block, seal.length).await?;
+            Some((headers, Pages::Here(bytes)))
+        };
         cx.operations.start(read, move |content| {
             Event::VictimRead(Victim { number, block, content, frames: None }, began.elapsed())
         });
@@ -345,7 +361,11 @@ impl Collector {
 
     /// Copies the next victim that was read, if the log has room. Returns whether it is done with that one.
     pub(super) fn copy_next(&mut self, cx: &mut Context, paging: &Paging, inputs: Inputs) -> bool {
-        let has_room = cx.has_room_in_flight() && cx.log.next_block().is_some();
+        let has_room = match self.read.front() {
+            Some(Victim { content: Some((_, Pages::With(_))), .. }) => cx.has_room_to_gather(),
+            _ => cx.has_room_in_flight(),
+        };
+        let has_room = has_room && cx.log.next_block().is_some();
         let Some(victim) = has_room.then(|| self.read.pop_front()).flatten() else { return false };
         let Some(waiting) = self.copy(cx, paging, inputs, victim) else { return true };
         self.read.push_back(waiting);
@@ -361,7 +381,7 @@ impl Collector {
         inputs: Inputs,
         mut victim: Victim,
     ) -> Option<Victim> {
-        let Some((headers, bytes)) = &victim.content else { return None };
+        let Some((headers, pages)) = &victim.content else { return None };
         let entry = cx.map.table.get(victim.number);
         if entry.is_none_or(|entry| entry.block != victim.block)
             || self.is_left(cx, inputs, victim.block)
@@ -380,28 +400,36 @@ impl Collector {
         if !is_ready {
             return Some(victim);
         }
-        // A record may have older versions of a page too.
-        let mut originals = BTreeMap::new();
-        for header in headers {
-            for extent in header.extents.iter().filter(|extent| extent.kind == ExtentKind::Data) {
-                let live = cx.map.runs_in(header, extent).into_iter().flat_map(StoredRun::pages);
-                originals.extend(live.map(|it| (it.page, it)));
+        let originals = live_pages(cx, headers);
+        let runs = || originals.iter().map(|(run, _)| *run);
+        let is_copied = match pages {
+            Pages::With(holder) if cx.may_gather() => gather_copies(cx, &originals, *holder),
+            Pages::With(_) => {
+                self.victims.push_front((victim.number, victim.block));
+                return None;
             }
-        }
-        if victim.frames.is_none() && Frames::are_needed(originals.values(), cx.status.compressor())
-        {
-            self.reading += 1;
-            let compressed = victim.compress(originals.into_values().collect(), cx.status.clone());
-            cx.operations.start(compressed, Event::VictimCompressed);
-            return None;
-        }
-        let pages = originals.into_values().map(|it| Some((it, it.in_block(headers, bytes)?)));
-        let Some(pages) = pages.collect::<Option<Vec<_>>>() else {
-            tracing::warn!(block = %victim.block, "a record cannot be decompressed");
-            self.skipped.insert(victim.block);
-            return None;
+            Pages::Here(_)
+                if victim.frames.is_none()
+                    && Frames::are_needed(
+                        originals.iter().map(|it| &it.0),
+                        cx.status.compressor(),
+                    ) =>
+            {
+                self.reading += 1;
+                let compressed = victim.compress(runs().collect(), cx.status.clone());
+                cx.operations.start(compressed, Event::VictimCompressed);
+                return None;
+            }
+            Pages::Here(bytes) => {
+                let pages = runs().map(|it| Some((it, it.in_block(headers, bytes)?)));
+                let Some(pages) = pages.collect::<Option<Vec<_>>>() else {
+                    tracing::warn!(block = %victim.block, "a record cannot be decompressed");
+                    self.skipped.insert(victim.block);
+                    return None;
+                };
+                append_copies(cx, &pages, victim.frames.take().unwrap_or_default())
+            }
         };
-        let is_copied = append_copies(cx, &pages, victim.frames.take().unwrap_or_default());
         let left = cx.map.table.get(victim.number).map_or(0, |entry| entry.live);
         if is_copied && cx.map.has_patches() {
             cx.map.table.retire(victim.number);
@@ -416,6 +444,21 @@ impl Collector {
         }
         None
     }
+}
+
+/// The pages of these records that the map still names, in the order of the volume, each with its CRC.
+fn live_pages(cx: &Context, headers: &[Header]) -> Vec<Sourced> {
+    // A record may have older versions of a page too.
+    let mut pages = BTreeMap::new();
+    for header in headers {
+        let with_crc =
+            |it: StoredRun| Some((it.page, (it, *header.page_crcs.get(it.index_in(header)?)?)));
+        for extent in header.extents.iter().filter(|extent| extent.kind == ExtentKind::Data) {
+            let live = cx.map.runs_in(header, extent).into_iter().flat_map(StoredRun::pages);
+            pages.extend(live.filter_map(with_crc));
+        }
+    }
+    pages.into_values().collect()
 }
 
 /// Bytes to free until the cluster is no longer nearly full.
@@ -438,7 +481,7 @@ fn stored_and_live(cx: &Context) -> (u64, u64) {
 impl Victim {
     /// Makes the frames for the copies of these pages.
     async fn compress(mut self, pages: Vec<StoredRun>, status: Status) -> Self {
-        if let Some((headers, bytes)) = &self.content {
+        if let Some((headers, Pages::Here(bytes))) = &self.content {
             let pages = pages.into_iter().filter_map(|it| Some((it, it.in_block(headers, bytes)?)));
             self.frames = Some(Frames::of(pages, status.compressor()).await);
         }

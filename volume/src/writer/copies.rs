@@ -4,10 +4,12 @@
 //! only if no client has replaced any of its pages since.
 
 use bytes::Bytes;
+use torus_blockstore::PeerId;
 
 use super::context::Context;
 use crate::compression::{Frames, Original};
 use crate::extent::StoredRun;
+use crate::log::Sourced;
 use crate::overlay::{Overlay, Untried};
 use crate::planted::{InjectedBug, is_planted};
 use crate::record::{FRAME_PAGES, Frame, PAGE};
@@ -47,6 +49,19 @@ pub(super) fn append_copies(cx: &mut Context, pages: &[Original], frames: Frames
     ops.into_iter().for_each(|op| cx.send(op));
     cx.map.written.copied += (pages.len() as u64 - copies.pages()) * u64::from(PAGE);
     copies.is_empty()
+}
+
+/// Like [`append_copies`], but the peers fetch the pages themselves. They are plain pages of one block, which `holder` has.
+pub(super) fn gather_copies(cx: &mut Context, pages: &[Sourced], holder: PeerId) -> bool {
+    if torus_base::is_checking!() {
+        pages.iter().for_each(|(original, _)| check_is_current(cx, original));
+    }
+    let mut left = pages;
+    let moved = |original, copy| cx.cluster.cache.moved(original, copy);
+    let ops = cx.log.append_gathered(&mut left, holder, &mut cx.map, moved);
+    ops.into_iter().for_each(|op| cx.send(op));
+    cx.map.written.copied += (pages.len() - left.len()) as u64 * u64::from(PAGE);
+    left.is_empty()
 }
 
 /// A copy must never replace newer data of a client.

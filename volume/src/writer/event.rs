@@ -9,7 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use torus_blockstore::VolumeId;
-use torus_blockstore::{BlockIndex, BlockRef, Epoch, INodeIndex, PeerId, ReplicationError};
+use torus_blockstore::{
+    BlockIndex, BlockRef, Delegated, Epoch, INodeIndex, PeerId, ReplicationError,
+};
 use torus_metadata_core::{
     Head, Revision, SnapshotId, Step, Volume, WriterRequest, WriterRequestId,
 };
@@ -51,6 +53,9 @@ pub(super) enum Event {
     },
     /// The peers have answered an append.
     Appended(Sent, Result<(), ReplicationError>),
+    Delegated(BlockIndex, Delegated),
+    /// The bytes of a gathered append, for the peers that have missed it.
+    CopiesRead(BlockIndex, Vec<PeerId>, Result<Bytes, Error>),
     Sealed(BlockIndex, Result<(), ReplicationError>),
     /// The reach that a new window would have, if it is wider.
     PeersCounted(Option<Reach>),
@@ -112,9 +117,17 @@ pub(super) struct Victim {
     /// Identifies the block: its number may be reused while it is read.
     pub(super) block: BlockRef,
     /// `None` if no intact copy can be read now.
-    pub(super) content: Option<(Vec<Header>, Bytes)>,
+    pub(super) content: Option<(Vec<Header>, Pages)>,
     /// Set when its live pages were compressed.
     pub(super) frames: Option<Frames>,
+}
+
+/// Where the pages of a victim are.
+pub(super) enum Pages {
+    /// The whole block, decrypted.
+    Here(Bytes),
+    /// This peer has verified them.
+    With(PeerId),
 }
 
 impl Writer {
@@ -143,7 +156,7 @@ impl Writer {
             Event::MetadataChanged(newest) => self.metadata_changed(newest.0, &newest.1),
             Event::Tick => self.tick(),
             Event::LingerOver => self.buffer.end_linger(),
-            Event::SealsDue => self.cx.send_seals(),
+            Event::SealsDue => self.cx.send_ready_seals(),
             Event::PagesMerged { pages: Err(error), reply, .. } => _ = reply.send(Err(error)),
             Event::PagesMerged { pages: Ok((page, data)), fua, reply } => {
                 if self.phase.takes_changes() {
@@ -151,6 +164,8 @@ impl Writer {
                 }
             }
             Event::Appended(sent, Ok(())) => self.cx.appended(&sent),
+            Event::Delegated(index, outcome) => self.cx.delegated(index, outcome),
+            Event::CopiesRead(index, lacking, bytes) => self.copies_read(index, lacking, bytes),
             Event::Sealed(index, Ok(())) => self.cx.log.sealed(index),
             Event::Appended(Sent { index, .. }, Err(error)) | Event::Sealed(index, Err(error)) => {
                 self.peers_failed(index, error);
@@ -187,6 +202,20 @@ impl Writer {
             Event::Deleted(count, Ok(failed)) => self.deleted(count, &failed),
             Event::SpaceReported(count) => self.reclaimer.reported(count),
             Event::Swept(result) => self.swept(result),
+        }
+    }
+
+    fn copies_read(
+        &mut self,
+        index: BlockIndex,
+        lacking: Vec<PeerId>,
+        bytes: Result<Bytes, Error>,
+    ) {
+        match bytes {
+            Ok(bytes) => self.cx.copies_read(index, lacking, bytes),
+            // The log cannot go on without them. A recovery ends it before their record.
+            Err(error) if self.cx.is_delegating(index) => self.fail(error),
+            Err(_) => {}
         }
     }
 

@@ -6,20 +6,20 @@
 
 use std::time::Duration;
 
-const LEAST: usize = 1 << 20;
 /// How long an append may wait in a queue, besides a quarter of the quickest time.
 const QUEUEING: Duration = Duration::from_millis(3);
 
 #[derive(Debug)]
 pub(super) struct Flight {
     limit: usize,
+    least: usize,
     most: usize,
     quickest: Duration,
 }
 
 impl Flight {
-    pub(super) fn new(most: usize) -> Self {
-        Self { limit: LEAST, most: most.max(LEAST), quickest: Duration::MAX }
+    pub(super) fn new(least: usize, most: usize) -> Self {
+        Self { limit: least, least, most: most.max(least), quickest: Duration::MAX }
     }
 
     pub(super) fn limit(&self) -> usize {
@@ -30,7 +30,7 @@ impl Flight {
     pub(super) fn acknowledged(&mut self, bytes: usize, took: Duration, in_flight: usize) {
         self.quickest = self.quickest.min(took);
         if took > self.quickest * 5 / 4 + QUEUEING {
-            self.limit = self.limit.saturating_sub(bytes / 4).max(LEAST);
+            self.limit = self.limit.saturating_sub(bytes / 4).max(self.least);
         } else if 2 * in_flight >= self.limit {
             self.limit = self.most.min(self.limit + bytes);
         }
@@ -38,7 +38,7 @@ impl Flight {
 
     /// Begins anew, as the path may have changed. The quickest time can only be found while the queue is short.
     pub(super) fn restart(&mut self) {
-        *self = Self::new(self.most);
+        *self = Self::new(self.least, self.most);
     }
 }
 
@@ -48,7 +48,7 @@ mod tests {
 
     /// The limit in MiB of a writer that always uses it.
     fn settled(round_trip_ms: u64, mib_per_second: u64) -> usize {
-        let mut flight = Flight::new(8 << 20);
+        let mut flight = Flight::new(1 << 20, 8 << 20);
         for _ in 0..1000 {
             let sending = Duration::from_micros(flight.limit() as u64 / mib_per_second);
             let took = sending.max(Duration::from_millis(round_trip_ms));

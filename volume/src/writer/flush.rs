@@ -220,12 +220,18 @@ impl Buffer {
         let block_size = cx.block_size() as usize;
         let wanted = match self.is_streaming(cx) {
             true => cx.options.buffer_bytes / 4,
-            false => cx.log.unacknowledged(),
+            false => cx.in_flight(),
         };
         let enough = wanted.min(block_size).max(BATCH_BYTES);
         let is_due = self.linger == Linger::Over || self.writes.bytes() >= enough;
         // Writes that wait for buffer space need the batch to be sent.
-        (is_due || do_writes_wait) && cx.has_room_in_flight()
+        let is_relayed = self.has_backlog(cx);
+        (is_due || do_writes_wait) && cx.has_room_in_flight() && !(is_relayed && cx.delays_relay())
+    }
+
+    /// Whether several blocks of writes are buffered.
+    fn has_backlog(&self, cx: &Context) -> bool {
+        self.writes.bytes() >= 2 * cx.block_size() as usize
     }
 
     /// Writes buffered operations into records and sends them, about a block at a time: the peers work on it while this
@@ -247,7 +253,9 @@ impl Buffer {
             cx.log.request_sync(&mut ops);
             self.sync_requested(cx.log.sequence());
         }
-        ops.into_iter().for_each(|op| cx.send(op));
+        // A flush ends a stream, but the rest of it still has to cross the link.
+        let is_stream = self.is_streaming(cx) || self.has_backlog(cx);
+        ops.into_iter().for_each(|op| if is_stream { cx.send_streamed(op) } else { cx.send(op) });
         if is_covered {
             cx.send_seals();
         }

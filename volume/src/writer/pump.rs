@@ -88,7 +88,7 @@ impl Writer {
         if let Some(metering) = &self.metering {
             metering.note_complaints(self.cx.cluster.pool.complaints(volume));
         }
-        self.cx.tick();
+        self.cx.outgoing.tick();
         self.windows.tick();
         self.reclaimer.tick();
         self.collector.tick();
@@ -148,6 +148,10 @@ impl Writer {
             || self.refresh_space().free == 0
         {
             return;
+        }
+        // Only its forwarding leads to an original that was compacted. Nothing more is gathered, and a checkpoint seals the copies.
+        if self.cx.awaits_adoption() && self.cx.log.needs_originals() {
+            return self.checkpoints.make_due();
         }
         if let Some(adopted) = self.adopting.step(&mut self.cx, self.flattening.is_running()) {
             self.collector.map_changed();

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use torus_blockstore::{BlockRef, PeerId, Seal};
+use torus_blockstore::{BlockIndex, BlockRef, PeerId, Seal};
 
-use crate::log::Log;
+use crate::log::{Log, PoolOp};
 
 /// The longest time for which a seal is held back. Until it is sent, nobody notices that a peer is silent.
 pub(super) const HELD_FOR: Duration = Duration::from_millis(200);
@@ -30,16 +30,19 @@ impl Seals {
         self.held.push((peers, block, seal));
     }
 
-    pub(super) fn take(&mut self) -> Vec<(Vec<PeerId>, BlockRef, Seal)> {
-        std::mem::take(&mut self.held)
+    /// Takes the seals of the blocks that are ready.
+    pub(super) fn take(&mut self, is_ready: impl Fn(BlockIndex) -> bool) -> Vec<PoolOp> {
+        let ready = self.held.extract_if(.., |(_, block, _)| is_ready(block.index));
+        ready.map(|(peers, block, seal)| PoolOp::Seal { peers, block, seal }).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
 
-    pub(super) fn are_due(&self, log: &Log) -> bool {
-        !self.is_empty() && (self.held.len() * GROUPS >= self.most_open || self.excess(log) > 0)
+    pub(super) fn are_due(&self, log: &Log, is_ready: impl Fn(BlockIndex) -> bool) -> bool {
+        let ready = self.held.iter().filter(|(_, block, _)| is_ready(block.index)).count();
+        ready > 0 && (ready * GROUPS >= self.most_open || self.excess(log) > 0)
     }
 
     /// By how many blocks the unsealed ones exceed their limit. A single one never does, as only more records could close it.

@@ -195,7 +195,7 @@ impl Windows {
     pub(super) fn leave(&mut self, cx: &mut Context, head: &Head, avoid: BTreeSet<PeerId>) {
         assert!(!self.is_moving(), "the log moves twice at once");
         let blocks = cx.log.close_all_blocks(&mut cx.map);
-        cx.drop_held_seals();
+        cx.outgoing.drop_held();
         let is_covered = cx.log.ends_before(head);
         let after = cx.log.end().filter(|_| !is_covered);
         let plan = WindowPlan { first: self.end, after, avoid };

@@ -12,6 +12,9 @@ const UNLESS_CODED: &[&str] = &["the home of a volume was changed", "all hosts w
 const ALWAYS: &[&str] = &[
     "a flush was answered",
     "a checkpoint was stored",
+    "a block was relayed",
+    "a peer gathered copies",
+    "a delegated append was refused",
     "short blocks were packed",
     "compressed pages were counted",
     "the layout of a volume was changed",
