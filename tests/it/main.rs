@@ -74,6 +74,7 @@ mod scripts;
 mod secrets;
 mod snapshots;
 mod space;
+mod speed;
 mod states;
 mod strangers;
 mod surroundings;
