@@ -221,7 +221,7 @@ WITH_CEPH = $(filter 1,$(CEPH))
 FOR_DOCS = $(if $(filter 1,$(DOCS)),BENCH_RESULTS=docs/performance.tsv BENCH_DROP_OTHER=1)
 
 BENCH_SETUP = bench
-bench-compare: BENCH_SETUP = bench $(if $(WITH_CEPH),bench-ceph)
+bench-compare: BENCH_SETUP = bench $@ $(if $(WITH_CEPH),bench-ceph)
 bench-api bench-notify: BENCH_SETUP = test
 bench-sick: BENCH_SETUP = test root $(if $(WITH_CEPH),bench bench-ceph)
 bench-growth bench-history: BENCH_SETUP = demo bench

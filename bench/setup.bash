@@ -23,8 +23,9 @@ serve_disk() { # MEBIBYTES
   start_client
 }
 
-start_client() {
-  start torusblk torusblk nbdserve disk --listen "$listen"
+# shellcheck disable=SC2120 # bench/compare passes options.
+start_client() { # [OPTION...]
+  start torusblk torusblk nbdserve disk --listen "$listen" "$@"
   wait_for 60 answers "$listen"
 }
 
