@@ -6,6 +6,9 @@ ceph=${folder:?comes from processes.bash}/ceph
 # A script may change these before it starts the cluster: the number of OSDs, and the MiB that each has beside the image.
 ceph_osds=3 ceph_spare=4096
 
+# If `network` is set, the monitor is at its address 100, and OSD N in the namespace host(N+1) at the address of that number.
+ceph_address() { if [ -n "${network:-}" ]; then echo "$network.$1"; else echo 127.0.0.1; fi; } # NUMBER
+
 # Settings that make it fast on such a machine and keep all its files in $ceph.
 ceph_conf() { # MONITOR OSD-BYTES
   cat <<END
@@ -13,8 +16,6 @@ ceph_conf() { # MONITOR OSD-BYTES
 fsid = $(cat /proc/sys/kernel/random/uuid)
 mon_initial_members = a
 mon_host = $1
-public_addr = 127.0.0.1
-cluster_addr = 127.0.0.1
 ms_bind_ipv6 = false
 ms_bind_msgr1 = false
 auth_allow_insecure_global_id_reclaim = false
@@ -39,6 +40,7 @@ mon_data = $ceph/mon
 keyring = $ceph/mon/keyring
 
 [mgr]
+public_addr = $(ceph_address 100)
 mgr_data = $ceph/mgr
 keyring = $ceph/mgr/keyring
 mgr_initial_modules = iostat
@@ -71,7 +73,8 @@ ceph_await_clean() { # SECONDS
 }
 
 ceph_osd_up() { # N BYTES
-  local uuid key data=$ceph/osd$1
+  local uuid key data=$ceph/osd$1 host=$(($1 + 1)) address
+  address=$(ceph_address $host)
   mkdir "$data"
   # Writes the file once, so that later writes need no allocation in the underlying file system.
   dd if=/dev/zero of="$data/block" bs=4M count="$2" iflag=count_bytes oflag=direct status=none
@@ -80,12 +83,12 @@ ceph_osd_up() { # N BYTES
   ceph osd new "$uuid" -i - <<<"{\"cephx_secret\": \"$key\"}"
   ceph-authtool --create-keyring "$data/keyring" --name "osd.$1" --add-key "$key"
   ceph-osd -i "$1" --mkfs --osd-uuid "$uuid"
-  start "ceph-osd$1" ceph-osd -f -i "$1"
+  start "ceph-osd$1" ${network:+ip netns exec host$host} ceph-osd -f -i "$1" --public-addr "$address" --cluster-addr "$address"
 }
 
 ceph_bootstrap() { # IMAGE MEBIBYTES
   local n port monitor osd_bytes
-  port=$(free_port) monitor="[v2:127.0.0.1:$port]"
+  port=$(free_port) monitor="[v2:$(ceph_address 100):$port]"
   # The volume, half as much again for the effects of random writes, and Ceph's own needs.
   osd_bytes=$((($2 * 3 / 2 + ceph_spare) << 20))
   mkdir "$ceph" "$ceph/mon" "$ceph/mgr"
@@ -97,7 +100,7 @@ ceph_bootstrap() { # IMAGE MEBIBYTES
   monmaptool --create --addv a "$monitor" --fsid "$(ceph-conf --lookup fsid)" "$ceph/monmap"
   ceph-mon -i a --mkfs --monmap "$ceph/monmap" --keyring "$ceph/mon.keyring"
   start ceph-mon ceph-mon -f -i a
-  wait_for 30 answers "127.0.0.1:$port"
+  wait_for 30 answers "$(ceph_address 100):$port"
   ceph auth get-or-create mgr.x mon 'allow profile mgr' osd 'allow *' mds 'allow *' -o "$ceph/mgr/keyring"
   start ceph-mgr ceph-mgr -f -i x
   for ((n = 0; n < ceph_osds; n++)); do ceph_osd_up $n "$osd_bytes"; done

@@ -6,7 +6,7 @@ BEGIN {
   reference = "qemu-nbd"
   legend["torus"] = "torus: three daemons, three copies"
   legend["ceph"] = "Ceph RBD over qemu-nbd: three OSDs, three copies"
-  width = 860; left = 190; right = 60; top = 142; bar = 15; gap = 16; tick = 0.25
+  width = 860; left = 210; right = 60; top = 142; bar = 15; gap = 16; tick = 0.25
 }
 
 # The description of the run, and of the machine after the last semicolon.
@@ -16,7 +16,8 @@ BEGIN {
   sub(/^.*; /, "", machine)
   next
 }
-$1 == "system" || $1 == "disk" || $2 ~ /@/ { next }
+{ plain = $2; sub(/@.*/, "", plain) }
+$1 == "system" || $1 == "disk" || $2 != main_run(plain) { next }
 {
   if ($1 != reference && !($1 in known)) { known[$1]; systems[++system_count] = $1 }
   if (!($2 in seen)) { seen[$2]; jobs[++job_count] = $2 }

@@ -1,4 +1,4 @@
-# The jobs of bench/compare in which space, the link or memory is scarce, and pgbench. They need root.
+# The jobs of bench/compare in which space, the link or the disks are scarce, and those that are not fio's.
 # shellcheck disable=SC2154,SC2034 # bench/compare has the variables.
 
 random_writes=(--rw=randwrite --bs=4k --iodepth=32 --norandommap --end_fsync=1)
@@ -11,8 +11,9 @@ store_for() { # PERCENT
 
 torus_down() {
   local name
-  for name in torusblk torusd1 torusd2 torusd3; do stop $name; done
-  rm -rf "$folder"/torus?
+  stop torusblk
+  for name in "${!pids[@]}"; do [[ $name != torusd* ]] || stop "$name"; done
+  rm -rf "$folder"/torus[0-9]*
 }
 
 fill() { job "$1" "$2" fill unmeasured --rw=write --bs=1m --iodepth=8 --end_fsync=1; } # ROUND SYSTEM
@@ -33,10 +34,9 @@ full_cluster() { # ROUND SYSTEM
 }
 
 # Each daemon has a host of its own, and the client has the fourth. Each is behind a link of 1 Gbit/s.
-slow_link() { # ROUND SYSTEM
-  local n command network=10.48.0 limit=(root tbf rate 1gbit burst 256kb latency 20ms)
+slow_link() { # ROUND SYSTEM torus|ceph
+  local n network=10.48.0 limit=(root tbf rate 1gbit burst 256kb latency 20ms)
   local target=(--ioengine=nbd "--uri=nbd+unix:///disk?socket=$folder/socket")
-  local -x TORUS_CLUSTER=$network.1:${ports[1]}
   ip link add switch up type bridge
   ip address add $network.100/24 dev switch
   for n in 1 2 3 4; do
@@ -46,6 +46,20 @@ slow_link() { # ROUND SYSTEM
     tc qdisc add dev port$n "${limit[@]}"
     tc -n host$n qdisc add dev eth0 "${limit[@]}"
   done
+  "$3_on_hosts"
+  wait_for 60 test -S "$folder/socket"
+  job "$1" "$2" write-1m-qd8@link whole --rw=write --bs=1m --iodepth=8 --end_fsync=1
+  when_full "$1" "$2" full-link
+  [ "$3" = torus ] || stop qemu-nbd
+  "$3_down"
+  rm -f "$folder/socket"
+  for n in 1 2 3 4; do ip link delete port$n && ip netns delete host$n; done
+  ip link delete switch
+}
+
+torus_on_hosts() {
+  local n command
+  local -x TORUS_CLUSTER=$network.1:${ports[1]}
   for n in 1 2 3; do
     daemon $n "$(store_for 70)"
     start torusd$n ip netns exec host$n "${command[@]}"
@@ -57,13 +71,44 @@ slow_link() { # ROUND SYSTEM
   wait_for 20 torusctl peer add "$(address 1)" "$(address 2)" "$(address 3)"
   ctl volume create-block disk "${mebibytes}MiB"
   start torusblk ip netns exec host4 torusblk nbdserve disk --unix "$folder/socket"
-  wait_for 60 test -S "$folder/socket"
-  job "$1" "$2" write-1m-qd8@link whole --rw=write --bs=1m --iodepth=8 --end_fsync=1
-  when_full "$1" "$2" full-link
+}
+
+# It has its usual free space, as it collects no garbage.
+ceph_on_hosts() {
+  ceph_up disk "$mebibytes"
+  start qemu-nbd ip netns exec host4 qemu-nbd -f raw -t -x disk -k "$folder/socket" --cache=writeback "$(ceph_image disk)"
+}
+
+# A stream to so many disks of 20 MiB/s: with the usual write buffer, and with that of a kernel disk.
+slow_disks() { # ROUND SYSTEM DISKS
+  local n stream=(--rw=write --bs=1m --iodepth=8 --end_fsync=1) all=()
+  for ((n = 4; n <= $3; n++)); do ports[n]=$(free_port); done
+  BENCH_DISK_RATE=20 cluster_up "$3" "$((12 * mebibytes / $3))MiB" 3
+  for ((n = 4; n <= $3; n++)); do all+=("$(address "$n")"); done
+  [ "$3" = 3 ] || wait_for 20 torusctl peer add "${all[@]}"
+  ctl wait --healthy --timeout 2m
+  serve_disk "$mebibytes"
+  local target=(--ioengine=nbd "--uri=$uri")
+  job "$1" "$2" "write-1m-qd8@$3-disks" long "${stream[@]}"
+  restart_client --write-buffer 2MiB
+  job "$1" "$2" "write-1m-qd8@$3-disks-2MiB" long "${stream[@]}"
   torus_down
-  rm -f "$folder/socket"
-  for n in 1 2 3 4; do ip link delete port$n && ip netns delete host$n; done
-  ip link delete switch
+}
+
+# Exports the volume from the disks, and adds a row whose requests are MiB. It has no latencies.
+exported() { # ROUND SYSTEM NAME
+  local TIMEFORMAT='[%R, %U, %S]' times
+  stop torusblk
+  evict "$folder"/torus?/block/data-current.blk
+  counts >"$folder/counts"
+  times=$({ time torusctl volume export disk - >/dev/null 2>>"$folder/commands.log"; } 2>&1)
+  counts >>"$folder/counts"
+  jq --argjson size "$mebibytes" '. as [$real, $user, $system] | { jobs: [{ error: 0, job_runtime: ($real * 1000),
+    usr_cpu: ($user / $real * 100), sys_cpu: ($system / $real * 100), write: { total_ios: 0 },
+    read: { total_ios: $size, iops: ($size / $real), bw: ($size / $real * 1024), lat_ns: { mean: 0, max: 0 } } }] }' \
+    <<<"$times" >"$folder/fio.json"
+  add_row "$@"
+  start_client
 }
 
 # The KiB that have crossed the link of that client, in both directions.
