@@ -214,6 +214,8 @@ mod tests {
             .flat_map(|&(at, length)| &bytes[at.try_into().unwrap()..][..length as usize]);
         let found = read(ring, &Vec::from_iter(many.iter().copied().map(extent))).unwrap();
         assert!(found.iter().eq(expected), "unaligned, empty, and more than the ring takes");
+        let short = read(ring, &[extent((511, 2)); 100]).unwrap().try_into_mut().unwrap();
+        assert_eq!(short.capacity(), 200, "it does not keep the whole sectors");
         assert_eq!(read(ring, &[page, extent(((1 << 20) - 512, 513))]), None, "past the end");
     }
 }

@@ -4,11 +4,12 @@ use std::future::pending;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use tokio::sync::watch;
 use torus_blockstore::{BlockPool, BlockRef, BlockState, BlockStore, Delegate, Epoch, PeerId};
 
 use super::*;
-use crate::TcpPeers;
 use crate::testing::{BLOCK_SIZE, CLUSTER, Cluster, Node, block, eventually, peer, volume};
+use crate::{HealthMap, TcpPeers, Usage};
 
 /// Three peers that are connected to each other, and to the client.
 async fn start() -> (Cluster, Vec<Arc<dyn Peers>>) {
@@ -68,11 +69,11 @@ async fn a_receipt_counts_only_the_peers_up_to_the_first_that_has_failed() {
     assert_eq!(relay(&cluster, 3).await, Ok(1));
 }
 
-/// Lets all peers append "<cd-a" to a new block. Returns those that lack it.
-async fn gather(cluster: &Cluster, index: u64, holder: PeerId) -> Vec<PeerId> {
+/// An append of "<cd-a" to a new block.
+fn gathering(index: u64, holder: PeerId) -> Gather {
     let range = |offset, length| GatherPart::Range(ByteRange { offset, length });
     let text = |text: &'static str| GatherPart::Bytes(text.into());
-    let gather = Gather {
+    Gather {
         block: block(index),
         epoch: Epoch(1),
         offset: 0,
@@ -81,7 +82,12 @@ async fn gather(cluster: &Cluster, index: u64, holder: PeerId) -> Vec<PeerId> {
         holder,
         parts: vec![text("<"), range(2, 2), text("-"), range(0, 1)],
         past_cache: false,
-    };
+    }
+}
+
+/// Lets all peers carry that out. Returns those that lack it.
+async fn gather(cluster: &Cluster, index: u64, holder: PeerId) -> Vec<PeerId> {
+    let gather = gathering(index, holder);
     let lacking =
         cluster.pool.gather((1..=3).map(peer).collect(), gather, pending().boxed()).await.lacking;
     for node in &cluster.nodes {
@@ -99,4 +105,39 @@ async fn a_peer_gathers_from_its_own_copy_or_that_of_the_holder_and_never_stores
     assert_eq!(gather(&cluster, 2, peer(1)).await, []);
     assert_eq!(gather(&cluster, 3, peer(2)).await, [peer(2), peer(3)]);
     assert!(cluster.nodes[1].server.service().suspects().await.contains(&block(1)));
+}
+
+/// Peers that never answer.
+struct Silent;
+
+impl Peers for Silent {
+    fn request(&self, _: PeerId, _: Request) -> PeerFuture {
+        pending().boxed()
+    }
+
+    fn local(&self) -> Option<PeerId> {
+        None
+    }
+
+    fn health(&self) -> watch::Receiver<HealthMap> {
+        watch::channel(HealthMap::default()).1
+    }
+
+    fn usage(&self, _: PeerId) -> Option<Usage> {
+        None
+    }
+}
+
+#[tokio::test]
+async fn appends_that_wait_for_a_silent_peer_are_limited_and_hold_up_no_other_request() {
+    let cluster = Cluster::start(1, 1, 1).await;
+    cluster.create_volume(1, None).await;
+    let (silent, peers) = (Arc::new(Silent) as Arc<dyn Peers>, cluster.pool.peers());
+    cluster.nodes[0].server.delegate_among(&silent);
+    eventually("it is up", || peers.is_up(peer(1))).await;
+    let ask = || peers.request(peer(1), Request::Gather(gathering(2, peer(2))));
+    // They take four times the budget of a connection.
+    let _waiting = Vec::from_iter((0..(128 << 20) / (2 * BLOCK_SIZE).max(64 << 10)).map(|_| ask()));
+    assert_eq!(ask().await.unwrap_err(), Refusal::Invalid.into());
+    assert_eq!(relay(&cluster, 3).await, Ok(1), "it is stored, but not passed on");
 }
