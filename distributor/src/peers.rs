@@ -41,7 +41,7 @@ pub type PeerFuture = BoxFuture<'static, Result<Response, PeerError>>;
 /// Sends requests to peers.
 pub trait Peers: Send + Sync + 'static {
     /// Sends a request. Requests are sent to a peer in the order of the calls, before the future is
-    /// polled, except that reads and other requests may overtake each other. Dropping the future does
+    /// polled, except that reads, relays and other requests may overtake each other. Dropping the future does
     /// not cancel the request. The future completes with [`PeerError::NoReply`] or
     /// [`PeerError::TooSlow`] if the peer does not reply in time.
     fn request(&self, peer: PeerId, request: Request) -> PeerFuture;

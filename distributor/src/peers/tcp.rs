@@ -1,5 +1,5 @@
 //! Sends requests to peers over TCP. Reads have a connection of their own, so that they do not wait
-//! behind the data of large writes. Requests to the local peer do not use a socket.
+//! behind the data of large writes, and so have relays. Requests to the local peer do not use a socket.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -35,33 +35,26 @@ pub enum Purpose {
 
 /// The connections to a peer.
 struct PeerLinks {
-    reads: ReadLink,
+    reads: LazyLink,
     /// The link for large reads. It runs on the helper thread.
-    large_reads: Option<ReadLink>,
+    large_reads: Option<LazyLink>,
+    /// The link for a client's relays. Only one peer gets these, and would look slow if its other requests waited behind them.
+    relays: Option<LazyLink>,
     /// The link for all other requests, and for reads while their own link is not connected.
     others: Link,
 }
 
-/// A link that connects at the first read. Most programs and daemons never read.
-struct ReadLink {
+/// A link that connects at its first request. Most programs and daemons never need it.
+struct LazyLink {
     link: Link,
     needed: Arc<Notify>,
 }
 
-impl ReadLink {
-    fn start(target: &Target, address: &str) -> Self {
+impl LazyLink {
+    fn start(target: Target, address: &str) -> Self {
         let needed = Arc::new(Notify::new());
-        let target = Target { helper: None, rests: false, ..target.clone() };
-        Self {
-            link: Link::start(
-                Arc::clone(&needed).notified_owned(),
-                target,
-                address.to_owned(),
-                None,
-                None,
-            ),
-            needed,
-        }
+        let first_use = Arc::clone(&needed).notified_owned();
+        Self { link: Link::start(first_use, target, address.to_owned(), None, None), needed }
     }
 }
 
@@ -72,13 +65,18 @@ impl PeerLinks {
         health: &Arc<watch::Sender<HealthMap>>,
         detours: Option<Detours>,
     ) -> Self {
+        let for_reads =
+            || LazyLink::start(Target { helper: None, rests: false, ..target.clone() }, address);
         let on = |helper: &Handle| {
             let _entered = helper.enter();
-            ReadLink::start(&target, address)
+            for_reads()
         };
+        let for_relays = || LazyLink::start(Target { rests: true, ..target.clone() }, address);
         Self {
-            reads: ReadLink::start(&target, address),
+            reads: for_reads(),
             large_reads: target.helper.as_ref().map(on),
+            // Daemons, whose links rest, judge no peer by its times.
+            relays: (!target.rests).then(for_relays),
             others: Link::start(
                 ready(()),
                 target,
@@ -92,17 +90,24 @@ impl PeerLinks {
     fn send(&self, request: Request, reply: Reply) {
         if let Some(bytes) = request.read_bytes() {
             let large = self.large_reads.as_ref().filter(|_| bytes >= BULK as u64);
-            let ReadLink { link, needed } = large.unwrap_or(&self.reads);
+            let LazyLink { link, needed } = large.unwrap_or(&self.reads);
             if link.is_up() {
                 return link.send(request, reply);
             }
             needed.notify_one();
+        } else if let (Request::Relay(_), Some(LazyLink { link, needed })) =
+            (&request, &self.relays)
+        {
+            self.others.count_block();
+            needed.notify_one();
+            return link.send(request, reply);
         }
         self.others.send(request, reply);
     }
 
     fn set_address(&self, address: &str) {
-        self.large_reads.iter().chain([&self.reads]).for_each(|it| it.link.set_address(address));
+        let lazy = self.large_reads.iter().chain(&self.relays).chain([&self.reads]);
+        lazy.for_each(|it| it.link.set_address(address));
         self.others.set_address(address);
     }
 }
