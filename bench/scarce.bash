@@ -117,7 +117,8 @@ link_kib() { awk '$1 == "port4:" { sum = $2 + $10 } END { printf "%.0f\n", sum /
 # Runs pgbench on ext4 on the export, and adds a row whose requests are transactions. It has no CPU time of the client.
 database() { # ROUND SYSTEM URI
   local mount=$folder/mount said
-  local -x PGDATA=$mount/data
+  # The syncs of the database are requests, not those of a disk.
+  local -x PGDATA=$mount/data LD_PRELOAD=
   chmod o+x "$folder"
   mkdir -p "$mount" "$folder/fuse"
   start nbdfuse nbdfuse "$folder/fuse/disk" "$3"
