@@ -131,9 +131,9 @@ async fn serve(options: &Options, calls: &Handle, data: &Arc<DataThreads>) -> Re
     let serve_nbd = |it| nbd::serve_member(it, member.state(), Arc::clone(&storage), stop.clone());
     let nbd = nbd.map(|listener| thread.spawn(serve_nbd(listener)));
     let custodian = files::start(&identity, &storage, &member, &stop);
-    let (peer_options, has_buffered_reads) =
-        (peer_options(options, &place), options.buffered_reads);
-    let storage_options = StorageOptions { custodian, size, peer_options, has_buffered_reads };
+    let peer_options = peer_options(options, &place);
+    let reads_directly = !options.buffered_reads;
+    let storage_options = StorageOptions { custodian, size, peer_options, reads_directly };
     let result = tokio::select! {
         result = run_member(&member, &storage, storage_options, data, &stop, &place) => result,
         failure = deleted(&identity, &member) => Err(failure),

@@ -31,7 +31,8 @@ pub(crate) struct StorageOptions {
     /// Bytes for blocks. `None`: the daemon only votes.
     pub(crate) size: Option<u64>,
     pub(crate) peer_options: PeerOptions,
-    pub(crate) has_buffered_reads: bool,
+    /// Whether to try [direct reads](PeerServer::read_directly).
+    pub(crate) reads_directly: bool,
 }
 
 /// An open store.
@@ -99,7 +100,7 @@ impl Storage {
         own_metadata: Arc<dyn MetadataService>,
         data: &Handle,
     ) -> Result<(), Failure> {
-        let StorageOptions { custodian, size, peer_options, has_buffered_reads } = options;
+        let StorageOptions { custodian, size, peer_options, reads_directly } = options;
         let identity = custodian.identity();
         let metadata = self.view.service();
         let Some(size) = size else {
@@ -108,11 +109,8 @@ impl Storage {
         };
         identity.check_cluster(cluster)?;
         let store_identity = Identity { cluster, peer: identity.peer() };
-        match open_blocks(custodian, size, store_identity, metadata).await? {
-            Ok(blocks) => {
-                let blocks = Blocks { reads_directly: !has_buffered_reads, ..blocks };
-                self.start(blocks, peer_options, own_metadata, data).await
-            }
+        match open_blocks(custodian, size, store_identity, reads_directly, metadata).await? {
+            Ok(blocks) => self.start(blocks, peer_options, own_metadata, data).await,
             Err(error) if error.is_of_disk() => {
                 tracing::error!(
                     error = &error as &(dyn std::error::Error + 'static),
@@ -292,6 +290,7 @@ async fn open_blocks(
     custodian: Arc<Custodian>,
     size: u64,
     identity: Identity,
+    reads_directly: bool,
     metadata: &Arc<dyn MetadataService>,
 ) -> Result<Result<Blocks, StoreError>, Failure> {
     let directory = Arc::clone(custodian.identity());
@@ -311,7 +310,7 @@ async fn open_blocks(
         directory.bind_cluster(identity.cluster)?;
         custodian.add_store(Arc::clone(&fences));
         reservation::warn(&directory);
-        Ok(Blocks { identity, store, fences, reads_directly: true })
+        Ok(Blocks { identity, store, fences, reads_directly })
     });
     Ok(opened.await?)
 }

@@ -2,8 +2,6 @@
 //!
 //! The rights of the client were checked at the first peer. Every peer checks the epoch and the checksum itself.
 
-use std::time::Duration;
-
 use bytes::{Bytes, BytesMut};
 use futures::future::{OptionFuture, join};
 use tokio::time::Instant;
@@ -38,7 +36,7 @@ pub async fn carry_out(
     let (disk, others) = join(stored, OptionFuture::from(passed_on)).await;
     let others = match others {
         Some(Ok(Response::Receipt(others))) => others,
-        _ => Receipt { peers: 0, took: Duration::ZERO, disk: Duration::ZERO },
+        _ => Receipt::default(),
     };
     let disk = disk.map_err(refusal)?.max(others.disk);
     Ok(Response::Receipt(Receipt {

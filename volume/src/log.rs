@@ -385,20 +385,20 @@ impl Log {
         self.open.iter().filter_map(OpenBlock::content).collect()
     }
 
-    /// Bytes of an unsealed block from `offset` on; whole pages.
-    pub(crate) fn read(&self, block: BlockRef, offset: u32) -> Option<Bytes> {
+    /// The rest of the part of an unsealed block that has this offset.
+    pub(crate) fn part_from(&self, block: BlockRef, offset: u32) -> Option<Part> {
         let block = self.open.iter().find(|open| open.block == block)?;
-        let (start, Part::Bytes(piece)) = block.pieces.range(..=offset).next_back()? else {
-            return None;
-        };
+        let (start, part) = block.pieces.range(..=offset).next_back()?;
         let from = (offset - start) as usize;
-        (from < piece.len()).then(|| piece.slice(from..))
+        match part {
+            Part::Bytes(bytes) => (from < bytes.len()).then(|| Part::Bytes(bytes.slice(from..))),
+            Part::Copy(_) => (from == 0).then(|| part.clone()),
+        }
     }
 
-    /// The original of the gathered page at `offset` of an unsealed block.
-    pub(crate) fn original(&self, block: BlockRef, offset: u32) -> Option<StoredRun> {
-        let block = self.open.iter().find(|open| open.block == block)?;
-        if let Part::Copy(original) = block.pieces.get(&offset)? { Some(*original) } else { None }
+    /// Bytes of an unsealed block from `offset` on; whole pages.
+    pub(crate) fn read(&self, block: BlockRef, offset: u32) -> Option<Bytes> {
+        if let Part::Bytes(bytes) = self.part_from(block, offset)? { Some(bytes) } else { None }
     }
 
     /// The content of one append to an unsealed block.

@@ -22,7 +22,7 @@ pub(crate) use self::whole::read_whole;
 use crate::cluster::Cluster;
 use crate::extent::StoredRun;
 use crate::key::VolumeKey;
-use crate::log::Log;
+use crate::log::{Log, Part};
 use crate::position::Form;
 use crate::record::{Header, PAGE, decode_header, max_header};
 use crate::retry::{MAX_MISSES, RETRY_DELAY};
@@ -132,12 +132,14 @@ impl StoredRun {
             cipher.and_then(|_| decode_header(&log.read(block, start)?, block, start).ok());
         let mut pieces = Vec::new();
         while at < end {
-            if let Some(original) = log.original(self.block, at) {
-                pieces.push(Piece::Stored(original));
-                at += PAGE;
-                continue;
-            }
-            let mut piece = log.read(self.block, at)?;
+            let mut piece = match log.part_from(self.block, at)? {
+                Part::Bytes(bytes) => bytes,
+                Part::Copy(original) => {
+                    pieces.push(Piece::Stored(original));
+                    at += PAGE;
+                    continue;
+                }
+            };
             piece.truncate((end - at) as usize);
             let before = (at - offset) / PAGE;
             at += piece.len() as u32;

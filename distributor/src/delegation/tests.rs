@@ -138,6 +138,6 @@ async fn appends_that_wait_for_a_silent_peer_are_limited_and_hold_up_no_other_re
     let ask = || peers.request(peer(1), Request::Gather(gathering(2, peer(2))));
     // They take four times the budget of a connection.
     let _waiting = Vec::from_iter((0..(128 << 20) / (2 * BLOCK_SIZE).max(64 << 10)).map(|_| ask()));
-    assert_eq!(ask().await.unwrap_err(), Refusal::Invalid.into());
+    assert!(matches!(ask().await, Ok(Response::Receipt(Receipt { peers: 0, .. }))));
     assert_eq!(relay(&cluster, 3).await, Ok(1), "it is stored, but not passed on");
 }

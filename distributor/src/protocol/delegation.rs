@@ -32,7 +32,7 @@ pub struct Relay {
 }
 
 /// The reply to a delegated append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt {
     /// How many peers have stored it: the one that answers, and the first of the next ones.
     pub peers: u32,

@@ -273,10 +273,10 @@ impl Request {
             return None;
         }
         let (flag, past_cache) = (head.flags & FLAG != 0, head.flags & PAST_CACHE != 0);
-        let whole = body.clone();
         let fields = &mut body;
         let request = match head.op {
             APPEND | RELAY => {
+                let whole = fields.clone();
                 let (block, epoch, offset) = Field::take(fields)?;
                 let route = if head.op == RELAY { Some(Field::take(fields)?) } else { None };
                 let data = std::mem::take(fields);

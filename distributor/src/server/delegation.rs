@@ -7,9 +7,9 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::{PeerServer, Responder};
-use crate::{PeerError, PeerFuture, Peers, Refusal, Request, carry_out};
+use crate::{PeerError, PeerFuture, Peers, Receipt, Refusal, Request, Response, carry_out};
 
-/// The most bytes that wait for another peer. Beyond that, relays end here and gathers are refused, so clients send the bytes.
+/// The most bytes that wait for another peer. Beyond that, relays end here and gathers are left undone, so clients send the bytes.
 const WAITING_MAX: usize = 128 << 20;
 /// Even an empty append takes a part of the next connection's budget. With this charge, they all take a quarter at most.
 const CHARGE_MIN: u32 = 64 << 10;
@@ -50,7 +50,7 @@ impl PeerServer {
             }
             // The source and the append.
             _ => match reserve(2 * block_size) {
-                None => return responder.reply(Err(Refusal::Invalid)),
+                None => return responder.reply(Ok(Response::Receipt(Receipt::default()))),
                 permit => permit,
             },
         };

@@ -16,11 +16,13 @@ const READERS: usize = 32;
 pub(super) struct ReadEnds(VecDeque<(BlockRef, u32)>);
 
 impl ReadEnds {
-    /// Notes a read. Returns whether it continues another.
+    /// Notes a read, once even if it is asked about again. Returns whether it continues another.
     fn continues(&mut self, block: BlockRef, range: &Range<u32>) -> bool {
         let does_continue = self.0.contains(&(block, range.start));
-        self.0.truncate(READERS - 1);
-        self.0.push_front((block, range.end));
+        if !self.0.contains(&(block, range.end)) {
+            self.0.truncate(READERS - 1);
+            self.0.push_front((block, range.end));
+        }
         does_continue
     }
 }

@@ -1,5 +1,5 @@
 //! The way of the log to its peers. Most appends go to each of them. Those of streams and of garbage collection are
-//! [delegated](torus_blockstore::Delegate), and sent in the usual way after any error or delay.
+//! [delegated](Delegate), and sent in the usual way after any error or delay.
 
 use std::future::ready;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use torus_blockstore::{Append, BlockIndex, Delegated, Gather, Payload, PeerId};
+use torus_blockstore::{Append, BlockIndex, Delegate, Delegated, Gather, Payload, PeerId};
 
 use super::context::Context;
 use super::event::{Event, Sent};
@@ -68,8 +68,12 @@ impl Context {
     }
 
     fn may_delegate(&self, kind: Kind) -> bool {
-        !self.outgoing.lanes.is_paused(kind, Instant::now())
-            && self.cluster.pool.delegate().is_some()
+        self.delegate_for(kind).is_some()
+    }
+
+    fn delegate_for(&self, kind: Kind) -> Option<&dyn Delegate> {
+        let is_paused = self.outgoing.lanes.is_paused(kind, Instant::now());
+        if is_paused { None } else { self.cluster.pool.delegate() }
     }
 
     fn send_in_order(&mut self, op: PoolOp) {
@@ -116,8 +120,7 @@ impl Context {
         };
         let (index, peers) = (op.block().index, op.peers().to_vec());
         // One that has waited in its lane may find its kind paused.
-        let pool = self.cluster.pool.delegate().filter(|_| self.may_delegate(Kind::of(&op)));
-        let outcome = match (pool, &op) {
+        let outcome = match (self.delegate_for(Kind::of(&op)), &op) {
             (Some(pool), PoolOp::Append { append, .. }) => {
                 pool.relay(peers, append.clone(), give_up.boxed())
             }
