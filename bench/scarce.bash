@@ -99,7 +99,7 @@ slow_disks() { # ROUND SYSTEM DISKS
 exported() { # ROUND SYSTEM NAME
   local TIMEFORMAT='[%R, %U, %S]' times
   stop torusblk
-  evict "$folder"/torus?/block/data-current.blk
+  evict_stores
   counts >"$folder/counts"
   times=$({ time torusctl volume export disk - >/dev/null 2>>"$folder/commands.log"; } 2>&1)
   counts >>"$folder/counts"

@@ -43,6 +43,8 @@ evict() { # FILE...: drops them from the page cache
   for file; do dd if="$file" iflag=nocache count=0 status=none; done
 }
 
+evict_stores() { evict "$folder"/torus*/block/data-current.blk; }
+
 ext4_image() { # FOLDER IMAGE
   mkfs.ext4 -q -N "$(($(find "$1" -xdev | wc -l) + 1000))" -d "$1" "$2" "$(($(du -smx "$1" | cut -f 1) * 6 / 5 + 256))M" >/dev/null
 }
