@@ -11,6 +11,9 @@ use futures::future::BoxFuture;
 use crate::field::u16_at;
 use crate::{Append, BlockRef, ByteRange, Epoch, PeerId};
 
+/// How long a delegated append may take after the one before it has ended. A silent peer is given up a second later.
+pub const DELEGATION_TIMEOUT: Duration = Duration::from_millis(400);
+
 /// An append whose bytes are mostly in a sealed block of the same volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gather {

@@ -37,7 +37,7 @@ pub use append::Append;
 pub use code::{CodeError, ErasureCode, Piece};
 pub use custodian::Custodian;
 pub use data_file::DataFile;
-pub use delegation::{Delegate, Delegated, Gather, GatherPart, outline};
+pub use delegation::{DELEGATION_TIMEOUT, Delegate, Delegated, Gather, GatherPart, outline};
 pub use disk::{DirLock, DirectFile, Disk, DiskFile, Extent, Inode, Mapping, OsDisk, ReadRing};
 #[cfg(any(test, feature = "sim"))]
 pub use disk::{Fault, SilentWriteFault, SimCounts, SimDisk};

@@ -32,8 +32,9 @@ pub use metered::{MeteredSocket, TcpCounts};
 pub use names::{is_own_address, is_own_socket};
 pub use peeked::{MEMBER, PeekedStream};
 pub use security::{
-    Halves, Security, ask_for_credentials, authority_at, connect_for_data, has_several_clusters,
-    is_plain, newest_authority_at, plain_halves, secure_process, server_halves,
+    Halves, Security, ask_for_credentials, authority_at, connect_for_data, connect_for_relays,
+    has_several_clusters, is_plain, newest_authority_at, plain_halves, secure_process,
+    server_halves,
 };
 #[cfg(feature = "bench")]
 pub use tls::bench;

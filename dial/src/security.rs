@@ -146,6 +146,16 @@ pub async fn connect_for_data(address: &str, peer: Uuid) -> io::Result<Halves> {
     secure_for_data(tcp(address.to_owned()).await?, peer).await
 }
 
+/// Like [`connect_for_data`], but closing the connection discards what it has not delivered (`SO_LINGER` in socket(7)).
+///
+/// # Errors
+/// If nobody answers, or another peer.
+pub async fn connect_for_relays(address: &str, peer: Uuid) -> io::Result<Halves> {
+    let stream = tcp(address.to_owned()).await?;
+    stream.set_zero_linger()?;
+    secure_for_data(stream, peer).await
+}
+
 pub(crate) async fn secure_for_data(stream: TcpStream, peer: Uuid) -> io::Result<Halves> {
     Ok(match security()? {
         None => plain_halves(stream),

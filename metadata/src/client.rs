@@ -431,6 +431,10 @@ impl Client {
 }
 
 impl MetadataService for Client {
+    fn last_leader(&self) -> Option<String> {
+        self.contacts(|contacts| contacts.leader().map(str::to_owned))
+    }
+
     fn execute(&self, command: Command) -> BoxFuture<'_, Result<Applied, Error>> {
         self.execute_with(command, Force::No).boxed()
     }

@@ -134,12 +134,19 @@ fn a_stream_leaves_its_client_once_unless_the_peers_cannot_reach_each_other() {
     let (lab, random) = (Lab::start(3), &mut Random::seeded(2));
     let (mut server, mut disk) = lab.serve(lab.client);
     // On a busy machine, a late reply makes the client send all copies for a while.
-    wait_until("a stream is sent once", BOUND, || {
-        let [_, sent] = traffic(&server, || _ = Model::fill(&mut disk, 48, random));
-        if sent <= 48 * MIB * 3 / 2 { Ok(()) } else { Err(sent) }
-    });
+    for leader in [2, 1] {
+        lab.let_lead(leader);
+        wait_until("a stream is sent once, and never by the leader", BOUND, || {
+            let mut passed_on = 0;
+            let [_, sent] = traffic(&server, || {
+                let fill = || _ = Model::fill(&mut disk, 48, random);
+                [_, passed_on] = traffic(&lab.daemons[&leader], fill);
+            });
+            let is_right = sent <= 48 * MIB * 3 / 2 && passed_on <= 8 * MIB;
+            if is_right { Ok(()) } else { Err((sent, passed_on)) }
+        });
+    }
     // One of these paths is in the chain, whatever its order is.
-    lab.let_lead(1);
     [1, 2].into_iter().for_each(|host| lab.wire.spoil_path(host, 3, Fault::Cut));
     let model = Model::fill(&mut disk, 16, random);
     drop(disk);

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
-use torus_blockstore::{PeerId, field};
+use torus_blockstore::{DELEGATION_TIMEOUT, PeerId, field};
 use uuid::Uuid;
 
 use super::open::OpenRequests;
@@ -36,7 +36,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of ticks between two status requests.
 const TICKS_PER_STATUS: u64 = 2;
 
-/// The time between status requests on a [resting](Target::rests) connection. Servers close it after 30 s of silence.
+/// The time between status requests on a [resting](Duty::Resting) connection. Servers close it after 30 s of silence.
 const REST: Duration = Duration::from_secs(20);
 /// The payload size from which encrypting and sending take longer than waking a helper thread.
 pub(super) const BULK: usize = 48 << 10;
@@ -93,8 +93,19 @@ pub(super) struct Target {
     pub(super) peer: PeerId,
     pub(super) block_size: u32,
     pub(super) helper: Option<Handle>,
-    /// Whether the connection rests: while it has no requests, it asks for the status only rarely.
-    pub(super) rests: bool,
+    pub(super) duty: Duty,
+}
+
+/// How closely a connection watches its peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Duty {
+    /// It asks for the status all the time.
+    Watching,
+    /// While it has no requests, it asks only rarely.
+    Resting,
+    /// It rests too, and is reset when replies take longer than clients wait. On a slow link, blocks that nobody needs any
+    /// more would hold up everything else that this host sends, also for the metadata.
+    Relaying,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,7 +182,7 @@ impl Connection {
             pending.requests.sent(id, PendingRequest { op, reply }, Instant::now());
             pending.requests.count() - 1
         };
-        if self.target.rests {
+        if self.target.duty != Duty::Watching {
             self.used.notify_waiters();
         }
         if begins_block {
@@ -205,20 +216,28 @@ impl Connection {
         let mut ticker = interval(TICK_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_received = Instant::now();
+        let mut last_reply = last_received;
         let mut ticks = 0_u64;
         loop {
             while let Some(frame) = frames.buffered()? {
+                if frame.head != NOTICE {
+                    last_reply = last_received;
+                }
                 self.handle_reply(frame, last_received)?;
             }
             // Registered before the check, so that no request is missed.
             let used = self.used.notified();
-            if self.target.rests && ticks > 0 && self.pending.lock().requests.count() == 0 {
+            if self.target.duty != Duty::Watching
+                && ticks > 0
+                && self.pending.lock().requests.count() == 0
+            {
                 tokio::select! {
                     // Nothing is expected but the end of the connection.
                     filled = frames.fill() => if !filled? { return Ok(()) },
                     woken = timeout(REST, used) => if woken.is_err() { ticks = 0 },
                 }
                 last_received = Instant::now();
+                last_reply = last_received;
                 continue;
             }
             tokio::select! {
@@ -231,7 +250,8 @@ impl Connection {
                 }
                 now = ticker.tick() => {
                     let idle = now.saturating_duration_since(last_received);
-                    if idle >= IDLE_TIMEOUT {
+                    let is_late = now.saturating_duration_since(last_reply) >= DELEGATION_TIMEOUT;
+                    if idle >= IDLE_TIMEOUT || (is_late && self.target.duty == Duty::Relaying) {
                         return Err(LinkError::Silent);
                     }
                     if ticks.is_multiple_of(TICKS_PER_STATUS) {
@@ -313,6 +333,7 @@ fn broken_pipe() -> LinkError {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use futures::FutureExt;
     use tokio::io::{AsyncWriteExt, DuplexStream, duplex, split};
     use torus_blockstore::{
         Append, BlockIndex, BlockKind, BlockRef, Epoch, Geometry, INodeIndex, VolumeId,
@@ -328,7 +349,7 @@ mod tests {
         peer: PeerId(Uuid::from_u128(9)),
         block_size: 65536,
         helper: None,
-        rests: false,
+        duty: Duty::Watching,
     };
 
     /// Returns a connection and its remote end after the handshake.
@@ -370,7 +391,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_rests_asks_seldom_and_still_notices_silence() {
-        let (connection, reader, mut far) = connect_to(Target { rests: true, ..TARGET }).await;
+        let (connection, reader, mut far) =
+            connect_to(Target { duty: Duty::Resting, ..TARGET }).await;
         let script = async {
             timeout(Duration::from_secs(65), answer_status(&mut far)).await.unwrap_err();
             assert_eq!(connection.usage().unwrap().used_blocks, 4);
@@ -380,6 +402,25 @@ mod tests {
         let (ended, sent) = tokio::join!(connection.run(reader), script);
         assert!(matches!(ended, LinkError::Silent), "{ended:?}");
         assert!((IDLE_TIMEOUT..Duration::from_secs(3)).contains(&sent.elapsed()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_for_relays_ends_soon_if_they_only_trickle() {
+        let (connection, reader, mut far) =
+            connect_to(Target { duty: Duty::Relaying, ..TARGET }).await;
+        let script = async {
+            timeout(Duration::from_secs(65), answer_status(&mut far)).await.unwrap_err();
+            connection.send(append(0), oneshot::channel().0);
+            let sent = Instant::now();
+            let body = || frame::Body { fields: field::encode(&5_u64), ..Default::default() };
+            for _ in 0..4 {
+                tokio::time::sleep(Duration::from_millis(150)).await;
+                far.write_all(&frame::encode(NOTICE, body()).concat()).await.unwrap();
+            }
+            sent
+        };
+        let (ended, sent) = tokio::join!(connection.run(reader).map(|_| Instant::now()), script);
+        assert_eq!(ended - sent, 2 * TICK_INTERVAL);
     }
 
     fn block() -> BlockRef {

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use torus_base::{Backoff, until_ok};
 use torus_blockstore::PeerId;
 
-use super::connection::{Connection, LinkError, Reply, Route, Target, fail};
+use super::connection::{Connection, Duty, LinkError, Reply, Route, Target, fail};
 use super::detours::Detours;
 use super::{Health, HealthMap};
 use crate::{PeerError, Refusal, Request, Usage};
@@ -224,7 +224,12 @@ impl Connector {
         route: Route,
     ) -> Result<(Arc<Connection>, impl AsyncRead + Unpin + use<>), LinkError> {
         let connecting = async {
-            let (mut reader, writer) = torus_dial::connect_for_data(address, peer.0).await?;
+            let (mut reader, writer) = match self.target.duty {
+                Duty::Relaying => torus_dial::connect_for_relays(address, peer.0).await?,
+                Duty::Watching | Duty::Resting => {
+                    torus_dial::connect_for_data(address, peer.0).await?
+                }
+            };
             let connection =
                 Connection::open(self.target.clone(), route, &mut reader, writer).await?;
             self.is_on_this_host

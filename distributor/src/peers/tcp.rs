@@ -16,7 +16,7 @@ use torus_blockstore::PeerId;
 use torus_metadata_core::PeerMap;
 use uuid::Uuid;
 
-use super::connection::{BULK, Reply, Target};
+use super::connection::{BULK, Duty, Reply, Target};
 use super::detours::Detours;
 use super::link::Link;
 use super::{Health, HealthMap, PeerFuture, Peers, REQUEST_TIMEOUT};
@@ -38,8 +38,8 @@ struct PeerLinks {
     reads: LazyLink,
     /// The link for large reads. It runs on the helper thread.
     large_reads: Option<LazyLink>,
-    /// The link for a client's relays. Only one peer gets these, and would look slow if its other requests waited behind them.
-    relays: Option<LazyLink>,
+    /// Only one peer gets a client's relays, and would look slow if its other requests waited behind them.
+    relays: LazyLink,
     /// The link for all other requests, and for reads while their own link is not connected.
     others: Link,
 }
@@ -65,18 +65,20 @@ impl PeerLinks {
         health: &Arc<watch::Sender<HealthMap>>,
         detours: Option<Detours>,
     ) -> Self {
-        let for_reads =
-            || LazyLink::start(Target { helper: None, rests: false, ..target.clone() }, address);
+        let for_reads = || {
+            LazyLink::start(
+                Target { helper: None, duty: Duty::Watching, ..target.clone() },
+                address,
+            )
+        };
         let on = |helper: &Handle| {
             let _entered = helper.enter();
             for_reads()
         };
-        let for_relays = || LazyLink::start(Target { rests: true, ..target.clone() }, address);
         Self {
             reads: for_reads(),
             large_reads: target.helper.as_ref().map(on),
-            // Daemons, whose links rest, judge no peer by its times.
-            relays: (!target.rests).then(for_relays),
+            relays: LazyLink::start(Target { duty: Duty::Relaying, ..target.clone() }, address),
             others: Link::start(
                 ready(()),
                 target,
@@ -95,18 +97,16 @@ impl PeerLinks {
                 return link.send(request, reply);
             }
             needed.notify_one();
-        } else if let (Request::Relay(_), Some(LazyLink { link, needed })) =
-            (&request, &self.relays)
-        {
+        } else if let Request::Relay(_) = request {
             self.others.count_block();
-            needed.notify_one();
-            return link.send(request, reply);
+            self.relays.needed.notify_one();
+            return self.relays.link.send(request, reply);
         }
         self.others.send(request, reply);
     }
 
     fn set_address(&self, address: &str) {
-        let lazy = self.large_reads.iter().chain(&self.relays).chain([&self.reads]);
+        let lazy = self.large_reads.iter().chain([&self.reads, &self.relays]);
         lazy.for_each(|it| it.link.set_address(address));
         self.others.set_address(address);
     }
@@ -261,18 +261,18 @@ impl LinkUpdater {
                 continue;
             }
             let link = known.get(&peer).cloned().unwrap_or_else(|| {
-                let (helper, rests) = match &self.purpose {
+                let (helper, duty) = match &self.purpose {
                     Purpose::Volumes { helpers } => {
-                        (helpers.iter().cycle().nth(links.len()).cloned(), false)
+                        (helpers.iter().cycle().nth(links.len()).cloned(), Duty::Watching)
                     }
-                    Purpose::Repair => (None, true),
+                    Purpose::Repair => (None, Duty::Resting),
                 };
                 let target = Target {
                     cluster: self.cluster,
                     peer,
                     block_size: self.block_size,
                     helper,
-                    rests,
+                    duty,
                 };
                 Arc::new(PeerLinks::start(target, &address, &self.health, self.detours()))
             });

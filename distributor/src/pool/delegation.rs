@@ -7,7 +7,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout};
-use torus_blockstore::{Append, BlockRef, Delegate, Delegated, Gather, PeerId};
+use torus_blockstore::{Append, BlockRef, Delegate, Delegated, Gather, PeerId, VolumeId};
+use torus_metadata_core::{Peer, host_of};
 
 use super::{Distributor, Shared, read_many};
 use crate::hedge::HEDGE_DELAY;
@@ -59,9 +60,7 @@ impl Delegate for Distributor {
         let shared = &self.shared;
         let (near, mut far): (Vec<_>, Vec<_>) =
             shared.healthy(&peers).partition(|peer| shared.peers.is_on_this_host(*peer));
-        // With the same order for all blocks of a volume, two peers seldom send to a third at once.
-        let salt = crc32fast::hash(&append.block.volume.get().to_le_bytes());
-        far.sort_by_key(|peer| crc32fast::hash(peer.0.as_bytes()).wrapping_mul(salt | 1));
+        shared.order_chain(&mut far, append.block.volume);
         let reader = shared.reader_among(&peers);
         let requests = near.chunks(1).chain(far.chunks(1 + NEXT_MAX)).map(|chain| {
             let reader = reader.unwrap_or(chain[0]);
@@ -76,6 +75,19 @@ impl Shared {
     /// Readers prefer the first of the nearest peers, so only that one should cache new data.
     pub(super) fn reader_among(&self, peers: &[PeerId]) -> Option<PeerId> {
         peers.iter().copied().min_by_key(|peer| self.distance(*peer))
+    }
+
+    /// With the same order for all blocks of a volume, two peers seldom send to a third at once. The host of the metadata's
+    /// leader comes last, and sends nothing: if its link is slow, the writer needs that to go on without it.
+    fn order_chain(&self, chain: &mut [PeerId], volume: VolumeId) {
+        let leader = self.view.service().last_leader();
+        let known = self.view.read().peers.clone().unwrap_or_default();
+        let salt = crc32fast::hash(&volume.get().to_le_bytes());
+        chain.sort_by_key(|peer| {
+            let host = known.get(peer).map(Peer::host);
+            let leads = leader.as_deref().is_some_and(|it| Some(host_of(it)) == host);
+            (leads, crc32fast::hash(peer.0.as_bytes()).wrapping_mul(salt | 1))
+        });
     }
 
     fn healthy(&self, peers: &[PeerId]) -> impl Iterator<Item = PeerId> {

@@ -110,4 +110,9 @@ pub trait MetadataService: Send + Sync + 'static {
         session: Option<SessionId>,
         report: Option<Report>,
     ) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// The address of the member that has last answered as the leader. It is only a hint.
+    fn last_leader(&self) -> Option<String> {
+        None
+    }
 }

@@ -97,6 +97,10 @@ impl Contacts {
         by_turns(order)
     }
 
+    pub(super) fn leader(&self) -> Option<&str> {
+        self.leader.as_deref()
+    }
+
     pub(super) fn set_leader(&mut self, address: &str) {
         self.leader = Some(address.to_owned());
     }

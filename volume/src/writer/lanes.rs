@@ -68,20 +68,30 @@ impl Lanes {
         assert!(former.is_none(), "two appends to {block} are delegated at once");
     }
 
-    /// Learns from the outcome of a block's delegated append.
-    pub(super) fn record(&mut self, block: BlockIndex, outcome: &Delegated, now: Instant) {
-        let Some(op) = self.running(block) else { return };
+    /// Learns from the outcome of a block's delegated append. Returns the pause that this begins, if any.
+    pub(super) fn record(
+        &mut self,
+        block: BlockIndex,
+        outcome: &Delegated,
+        now: Instant,
+    ) -> Option<Duration> {
+        let op = self.running(block)?;
         let (kind, bytes, relayed) = (Kind::of(op), op.bytes(), self.relayed(|_| true));
         if outcome.lacking.is_empty() && kind == Kind::Relay {
             self.link.acknowledged(bytes, outcome.transit, relayed);
             self.disks.acknowledged(bytes, outcome.disk, relayed);
-        } else if !outcome.lacking.is_empty() && !self.is_paused(kind, now) {
-            let (backoff, end) = &mut self.pauses[kind as usize];
-            if end.is_some_and(|end| now >= end + FORGIVEN_AFTER) {
-                backoff.reset();
-            }
-            *end = Some(now + backoff.pause());
         }
+        (!outcome.lacking.is_empty() && !self.is_paused(kind, now)).then(|| self.pause(kind, now))
+    }
+
+    fn pause(&mut self, kind: Kind, now: Instant) -> Duration {
+        let (backoff, end) = &mut self.pauses[kind as usize];
+        if end.is_some_and(|end| now >= end + FORGIVEN_AFTER) {
+            backoff.reset();
+        }
+        let pause = backoff.pause();
+        *end = Some(now + pause);
+        pause
     }
 
     /// All peers have the block's delegated append, or will get it before anything else. Returns what has waited for that.

@@ -2,13 +2,14 @@
 //! [delegated](Delegate), and sent in the usual way after any error or delay.
 
 use std::future::ready;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use torus_blockstore::{Append, BlockIndex, Delegate, Delegated, Gather, Payload, PeerId};
+use torus_blockstore::{
+    Append, BlockIndex, DELEGATION_TIMEOUT, Delegate, Delegated, Gather, Payload, PeerId,
+};
 
 use super::context::Context;
 use super::event::{Event, Sent};
@@ -20,8 +21,6 @@ use crate::read::read_parts;
 
 /// The times of smaller appends say little about the link.
 const MEASURED_BYTES_MIN: usize = 32 << 10;
-/// How long a delegated append may take after the one before it has ended. A silent peer is given up a second later.
-const PATIENCE: Duration = Duration::from_millis(400);
 /// The most blocks that the peers gather at once. A flush waits for them.
 const GATHERED_BLOCKS_MAX: usize = 4;
 /// Flushes wait for the source of a gathered append, so that must survive the loss of a host even if it lacks a copy.
@@ -115,7 +114,7 @@ impl Context {
                 None => false,
             };
             if !has_missed {
-                sleep(PATIENCE).await;
+                sleep(DELEGATION_TIMEOUT).await;
             }
         };
         let (index, peers) = (op.block().index, op.peers().to_vec());
@@ -138,10 +137,11 @@ impl Context {
 
     /// A delegated append has ended. Nothing is left to do if the log has begun to move since.
     pub(super) fn delegated(&mut self, index: BlockIndex, outcome: Delegated) {
-        self.outgoing.lanes.record(index, &outcome, Instant::now());
+        let pause = self.outgoing.lanes.record(index, &outcome, Instant::now());
         let Delegated { lacking, .. } = outcome;
-        if !lacking.is_empty() {
-            tracing::debug!(volume = %self.volume(), ?lacking, "peers have missed a delegated append");
+        if let Some(pause) = pause {
+            let volume = self.volume();
+            tracing::info!(%volume, ?lacking, ?pause, "peers are late; sending each copy from here");
         }
         match self.outgoing.lanes.running(index) {
             None | Some(PoolOp::Seal { .. }) => return,
