@@ -59,9 +59,13 @@ pub async fn run(
     let stop = observer.stop()?;
     // Checked before anything is opened.
     let place = OutputPath::check(&arguments.file, arguments.force)?;
-    plan.set_volume(cluster.volume_name(plan.source.volume()).await?);
-    let (header, snapshot) = plan.header(cluster, observer).await?;
-    plan.record(cluster, snapshot).await?;
+    let volume = cluster.volume(plan.source.volume()).await?;
+    let id = volume.id;
+    plan.set_volume(volume.name.clone());
+    let (header, snapshot) = plan.header(volume, observer)?;
+    if cluster.check_level(FeatureLevel::AUDIT).await?.is_ok() {
+        cluster.execute(Command::RecordExport(id, snapshot)).await?;
+    }
     let connection = cluster.connect_for_blocks().await?;
     let opened = stop.run_until_cancelled(plan.open(&connection));
     let (to, from) = opened.await.ok_or_else(interrupted)??;
@@ -132,13 +136,12 @@ impl Selection {
         *volume = name;
     }
 
-    /// The header of a stream, and the ID of the snapshot. Fails if the volume or a snapshot does not exist.
-    async fn header(
+    /// The header of a stream, and the ID of the snapshot. Fails if a snapshot does not exist.
+    fn header(
         &self,
-        cluster: &Cluster,
+        volume: Metadata,
         observer: &dyn Observer,
     ) -> Result<(Header, Option<SnapshotId>), Failure> {
-        let volume = cluster.volume(self.source.volume()).await?;
         let Source::Snapshot(name) = &self.source else {
             let to = Moment { name: String::new(), created_ms: now_ms(), size: volume.size };
             return Ok((Header { volume: volume.name, to, from: None }, None));
@@ -165,15 +168,6 @@ impl Selection {
             }
         }
         Ok((Header { volume: volume.name, to, from: from.map(|(it, _)| it) }, snapshot))
-    }
-
-    /// Adds the export to the audit trail.
-    async fn record(&self, cluster: &Cluster, snapshot: Option<SnapshotId>) -> Result<(), Failure> {
-        if cluster.check_level(FeatureLevel::AUDIT).await?.is_err() {
-            return Ok(());
-        }
-        let volume = cluster.volume(self.source.volume()).await?;
-        cluster.execute(Command::RecordExport(volume.id, snapshot)).await.map(drop)
     }
 
     async fn open(&self, connection: &Connection) -> Result<(Volume, Option<Volume>), Failure> {

@@ -91,8 +91,7 @@ pub async fn clone(
                 warnings.into_iter().for_each(|it| observer.warn_of(it));
                 return Ordered::of_clone(&value).finish(cluster, observer).await;
             }
-            let (volume, snapshot) = snapshots::find(cluster, name).await?;
-            clone_snapshot(cluster, new, volume.id, snapshot.id).await
+            clone_snapshot(cluster, new, volume.id, snapshots::find_in(&volume, name)?.id).await
         }
     }
 }

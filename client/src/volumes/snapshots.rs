@@ -29,12 +29,16 @@ const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The snapshot with this name, and its volume.
 pub async fn find(cluster: &Cluster, name: &SnapshotName) -> Result<(Volume, Snapshot), Failure> {
     let volume = cluster.volume(&name.volume).await?;
-    let snapshot = volume
-        .listed_snapshots()
-        .chain(&volume.snapshots)
-        .find(|it| it.name == name.snapshot)
-        .cloned();
-    Ok((volume, snapshot.ok_or_else(|| no_snapshot(name))?))
+    let snapshot = find_in(&volume, name)?.clone();
+    Ok((volume, snapshot))
+}
+
+pub(super) fn find_in<'a>(
+    volume: &'a Volume,
+    name: &SnapshotName,
+) -> Result<&'a Snapshot, Failure> {
+    let mut all = volume.listed_snapshots().chain(&volume.snapshots);
+    all.find(|it| it.name == name.snapshot).ok_or_else(|| no_snapshot(name))
 }
 
 pub(crate) fn no_snapshot(name: &SnapshotName) -> Failure {
