@@ -17,6 +17,7 @@ enum Sickness {
     /// This system call takes so many milliseconds.
     Disk(&'static str, u64),
     Link(Fault),
+    Uplink(Fault),
     CutFromClient,
     /// So many threads keep the machine busy.
     Load(usize),
@@ -51,6 +52,14 @@ const EVERYWHERE: &[(&str, Sickness)] = &[
     ("syncs-500ms", Sickness::Disk("fdatasync", 500)),
 ];
 
+/// What each host in turn gets in the middle of a stream, while it is the leader.
+const IN_STREAMS: &[(&str, Sickness)] = &[
+    ("killed", Sickness::Dead),
+    ("silent", Sickness::Link(Fault::Cut)),
+    ("syncs-4s", Sickness::Disk("fdatasync", 4000)),
+    ("uplink-2mbit", Sickness::Uplink(Fault::Mbit(2))),
+];
+
 /// The code and the message of each.
 type Problems = Vec<[String; 2]>;
 
@@ -76,6 +85,12 @@ fn main() {
     if is_chosen("streams") {
         for ms in [2, 10, 40] {
             println!("stream at {ms:2} ms{:7.0} MiB/s", measure_stream(Duration::from_millis(ms)));
+        }
+    }
+    if is_chosen("in-streams") {
+        for &(name, sickness) in IN_STREAMS {
+            let times = [1, 2, 3].map(|host| longest_in_stream(host, sickness));
+            println!("{name:16}{:31.0} ms  in a stream", longest(&times));
         }
     }
     if is_chosen("round-trips") {
@@ -139,6 +154,29 @@ fn measure_stream(round_trip: Duration) -> f64 {
     count as f64 / watch.elapsed().as_secs_f64()
 }
 
+/// The milliseconds of the longest write or flush of a stream, which the peers pass on until one of them falls sick.
+fn longest_in_stream(host: u8, sickness: Sickness) -> f64 {
+    let mut lab = Lab::start(3);
+    let (_server, mut disk) = lab.serve(lab.client);
+    lab.let_lead(host);
+    fill(&mut disk, FILLED_MIB);
+    let (data, mut times, mut _tracer) = (vec![7; 1 << 20], Vec::new(), None);
+    for at in 0..3 * FILLED_MIB {
+        if at == FILLED_MIB / 2 {
+            _tracer = infect(&mut lab, host, sickness);
+        }
+        let write = Stopwatch::start();
+        disk.write((at % FILLED_MIB) << 20, &data).expect("a write");
+        times.push(write.elapsed().as_secs_f64() * 1000.0);
+        if (at + 1) % FILLED_MIB == 0 {
+            let flush = Stopwatch::start();
+            disk.flush().expect("a flush");
+            times.push(flush.elapsed().as_secs_f64() * 1000.0);
+        }
+    }
+    longest(&times)
+}
+
 /// A disk is slow until the result is dropped.
 fn infect(lab: &mut Lab, host: u8, sickness: Sickness) -> Option<Process> {
     match sickness {
@@ -148,6 +186,7 @@ fn infect(lab: &mut Lab, host: u8, sickness: Sickness) -> Option<Process> {
         }
         Sickness::CutFromClient => lab.wire.spoil_path(host, lab.client, Fault::Cut),
         Sickness::Link(fault) => lab.wire.spoil_link(host, fault),
+        Sickness::Uplink(fault) => lab.wire.spoil_uplink(host, fault),
         Sickness::Load(threads) => {
             let watch = Stopwatch::start();
             for _ in 0..threads {

@@ -81,6 +81,12 @@ impl Wire {
         self.namespaces.keys().for_each(|other| self.spoil_path(host, *other, fault));
     }
 
+    /// Spoils only what a host sends.
+    pub fn spoil_uplink(&self, host: u8, fault: Fault) {
+        let paths = self.namespaces.keys().map(|other| ((host, *other), fault));
+        self.faults.lock().expect("no panic").extend(paths);
+    }
+
     pub fn mend(&self) {
         self.faults.lock().expect("no panic").clear();
     }
