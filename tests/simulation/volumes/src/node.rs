@@ -88,7 +88,8 @@ pub(crate) struct Incarnation {
 
 /// Tasks that run beside the server and end with it.
 struct BackgroundTasks {
-    peers: SimPeers,
+    /// Only the tasks own them. They refer to this node, which would otherwise outlive its run.
+    peers: Weak<dyn Peers>,
     _rebalancer: Rebalancer,
     _session: PeerSession,
     _tasks: Vec<AbortOnDropHandle<()>>,
@@ -313,10 +314,11 @@ impl Node {
         );
         let closing = Arc::clone(self).close_while_stalled(Arc::clone(&incarnation));
         tasks.push(AbortOnDropHandle::new(tokio::spawn(closing)));
+        let peers: Arc<dyn Peers> = Arc::new(peers);
         let rebalancer = Rebalancer::start_over(
             self.peer,
             store_service,
-            Arc::new(peers.clone()) as Arc<dyn Peers>,
+            Arc::clone(&peers),
             metadata,
             view,
             StoreWork::InPlace,
@@ -325,7 +327,7 @@ impl Node {
         let syncing = Arc::clone(self).sync_loop(Arc::clone(&incarnation), queue);
         tasks.push(AbortOnDropHandle::new(tokio::spawn(syncing)));
         *lock(&incarnation.background) = Some(BackgroundTasks {
-            peers,
+            peers: Arc::downgrade(&peers),
             _rebalancer: rebalancer,
             _session: session,
             _tasks: tasks,

@@ -15,7 +15,7 @@ impl Node {
         request: Request,
         requester: Requester,
     ) {
-        let peers = lock(&incarnation.background).as_ref().map(|it| it.peers.clone());
+        let peers = lock(&incarnation.background).as_ref().and_then(|it| it.peers.upgrade());
         let Some(peers) = peers else { return };
         let is_relay = matches!(request, Request::Relay(_));
         let (node, process) = (Arc::clone(&self), Arc::clone(&incarnation));
@@ -30,7 +30,7 @@ impl Node {
             };
             tokio::spawn(executed).map(|it| it.unwrap_or(Err(PeerError::NoReply))).boxed()
         };
-        let answer = carry_out(&peers, request, execute).await;
+        let answer = carry_out(&*peers, request, execute).await;
         if !incarnation.is_alive() {
             return;
         }
