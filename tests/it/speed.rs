@@ -143,7 +143,7 @@ fn a_stream_leaves_its_client_once_unless_the_peers_cannot_reach_each_other() {
                 [_, passed_on] = traffic(&lab.daemons[&leader], fill);
             });
             let is_right = sent <= 48 * MIB * 3 / 2 && passed_on <= 8 * MIB;
-            if is_right { Ok(()) } else { Err((sent, passed_on)) }
+            if is_right { Ok(()) } else { Err(format!("{sent} bytes, and {passed_on}")) }
         });
     }
     // One of these paths is in the chain, whatever its order is.

@@ -172,6 +172,7 @@ mod tests {
 
             assert!(stored(ops, &source) == stored(expected, &source));
             assert_eq!((&found, left.len() as u64), (&copies, sent.overlay.pages()));
+            assert_eq!((gathered.log.needs_originals(), sent.log.needs_originals()), (!found.is_empty(), false));
             gathered.log.check(BlockIndex(blocks as u64));
             for (copy, (original, _)) in found.iter().zip(&pages) {
                 assert_eq!(copy.in_log(&gathered.log, None).unwrap()[0].stored(), Some(*original));
