@@ -15,6 +15,9 @@ use crate::log::PoolOp;
 
 /// Relayed bytes cross the client's link once, not three times, and take three hops. So this many are always allowed.
 const RELAYED_LEAST: usize = 3 << 20;
+/// After this long without a confirmed relay, one block goes first. The peers may have to connect, or to open their TCP windows
+/// again (RFC 5681, 4.1), which takes too long behind a full queue.
+const WARM_FOR: Duration = Duration::from_secs(1);
 /// After a miss, the client sends the bytes itself for a while.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 /// A miss that comes this long after the last pause gets the shortest one.
@@ -31,6 +34,7 @@ pub(super) struct Lanes {
     /// The limits for relayed bytes: for all, by the waits on the link; and for each peer, by those at the disks.
     link: Flight,
     disks: Flight,
+    last_confirmed: Option<Instant>,
     /// For each kind, the next pause and the end of the last one.
     pauses: [(Backoff, Option<Instant>); 2],
 }
@@ -43,7 +47,13 @@ struct Lane {
 impl Lanes {
     pub(super) fn new(relayed_max: usize) -> Self {
         let [link, disks] = [(); 2].map(|()| Flight::new(RELAYED_LEAST, relayed_max));
-        Self { lanes: BTreeMap::new(), link, disks, pauses: [(PAUSE, None); 2] }
+        Self {
+            lanes: BTreeMap::new(),
+            link,
+            disks,
+            last_confirmed: None,
+            pauses: [(PAUSE, None); 2],
+        }
     }
 
     pub(super) fn is_paused(&self, kind: Kind, now: Instant) -> bool {
@@ -80,6 +90,7 @@ impl Lanes {
         if outcome.lacking.is_empty() && kind == Kind::Relay {
             self.link.acknowledged(bytes, outcome.transit, relayed);
             self.disks.acknowledged(bytes, outcome.disk, relayed);
+            self.last_confirmed = Some(now);
         }
         (!outcome.lacking.is_empty() && !self.is_paused(kind, now)).then(|| self.pause(kind, now))
     }
@@ -110,7 +121,10 @@ impl Lanes {
     }
 
     /// Whether another block may be relayed to these peers.
-    pub(super) fn has_room_for(&self, peers: &[PeerId]) -> bool {
+    pub(super) fn has_room_for(&self, peers: &[PeerId], now: Instant) -> bool {
+        if self.last_confirmed.is_none_or(|last| now >= last + WARM_FOR) {
+            return self.relayed(|_| true) == 0;
+        }
         let is_free = |peer| self.relayed(|peers| peers.contains(peer)) < self.disks.limit();
         self.relayed(|_| true) < self.link.limit() && peers.iter().all(is_free)
     }
@@ -183,12 +197,26 @@ mod tests {
     fn a_stream_waits_for_a_busy_disk_but_not_for_that_of_another_block() {
         let (mut lanes, now) = (Lanes::new(8 << 20), Instant::now());
         (0..3).for_each(|index| lanes.begin(append(index, 0, [1, 2, 3])));
-        assert!(!lanes.has_room_for(&peers([4, 5, 6])), "the link may be full");
+        lanes.last_confirmed = Some(now);
+        assert!(!lanes.has_room_for(&peers([4, 5, 6]), now), "the link may be full");
         for disk_ms in [10, 30, 30, 30, 30, 30] {
             let disk = Duration::from_millis(disk_ms);
             lanes.record(BlockIndex(0), &Delegated { disk, ..Delegated::default() }, now);
         }
-        assert_eq!([[4, 5, 6], [3, 4, 5]].map(|it| lanes.has_room_for(&peers(it))), [true, false]);
+        assert_eq!(
+            [[4, 5, 6], [3, 4, 5]].map(|it| lanes.has_room_for(&peers(it), now)),
+            [true, false]
+        );
+    }
+
+    #[test]
+    fn a_stream_begins_with_one_block() {
+        let (mut lanes, now, to) = (Lanes::new(8 << 20), Instant::now(), peers([1, 2, 3]));
+        assert!(lanes.has_room_for(&to, now));
+        lanes.begin(append(0, 0, [1, 2, 3]));
+        assert!(!lanes.has_room_for(&to, now));
+        lanes.record(BlockIndex(0), &Delegated::default(), now);
+        assert_eq!([now, now + WARM_FOR].map(|at| lanes.has_room_for(&to, at)), [true, false]);
     }
 
     #[test]

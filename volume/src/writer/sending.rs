@@ -193,7 +193,7 @@ impl Context {
     /// Whether more bytes may be on their way to the peers.
     pub(super) fn has_room_in_flight(&self) -> bool {
         self.in_flight() < self.outgoing.flight.limit()
-            && self.outgoing.lanes.has_room_for(self.log.next_peers())
+            && self.outgoing.lanes.has_room_for(self.log.next_peers(), Instant::now())
     }
 
     pub(super) fn has_room_to_gather(&self) -> bool {
