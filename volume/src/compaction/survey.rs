@@ -121,6 +121,12 @@ impl Owner<'_> {
         self.moment.follows(block) && self.former.is_none_or(|it| !it.follows(block))
     }
 
+    /// Whether the forwarding was made for this map, and has freed nothing. The pages of its targets are only
+    /// [estimated](mean_pages), so they could otherwise be chosen again and again.
+    fn has_tried(&self, forwarding: &Forwarding) -> bool {
+        forwarding.keeper == self.moment.id && forwarding.targets >= forwarding.sources
+    }
+
     async fn choose(
         &self,
         cluster: &Cluster,
@@ -173,7 +179,8 @@ impl Owner<'_> {
                         .filter(|(_, it)| it.live > 0)
                         .map(|(_, it)| (it.block, in_pages(it.live_bytes()) as u32))
                         .filter(|(it, _)| it.volume == volume.id && is_listed(*it));
-                    let targets = manifests.iter().zip(&means).flat_map(
+                    let may_gain = |(it, _): &(&Manifest, _)| !self.has_tried(&it.forwarding);
+                    let targets = manifests.iter().zip(&means).filter(may_gain).flat_map(
                         |(Manifest { forwarding: it, .. }, mean)| {
                             (0..it.targets).map(move |number| {
                                 (target(volume.id, it.id, it.keeper, number), *mean)
