@@ -13,7 +13,7 @@ use torus_blockstore::{BlockIndex, Delegated, PeerId};
 use super::flight::Flight;
 use crate::log::PoolOp;
 
-/// Relayed bytes cross the client's link once, not three times, and take three hops. So this many are always allowed.
+/// Relayed bytes cross the client's link once, not three times, and take three hops. So no limit falls below this.
 const RELAYED_LEAST: usize = 3 << 20;
 /// After this long without a confirmed relay, one block goes first. The peers may have to connect, or to open their TCP windows
 /// again (RFC 5681, 4.1), which takes too long behind a full queue.
