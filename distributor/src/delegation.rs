@@ -3,9 +3,11 @@
 //! The rights of the client were checked at the first peer. Every peer checks the epoch and the checksum itself.
 
 use bytes::{Bytes, BytesMut};
-use futures::future::{OptionFuture, join};
-use tokio::time::Instant;
-use torus_blockstore::{Append, ByteRange, Gather, GatherPart, Payload};
+use futures::FutureExt;
+use futures::future::{OptionFuture, join, select_ok};
+use tokio::time::{Instant, timeout};
+use torus_blockstore::slow::TOLERATED;
+use torus_blockstore::{Append, ByteRange, Gather, GatherPart, Payload, PeerId};
 
 use crate::{PeerError, PeerFuture, Peers, Receipt, Refusal, Relay, Request, Response};
 
@@ -17,20 +19,13 @@ pub async fn carry_out(
     execute: impl FnOnce(Request) -> PeerFuture,
 ) -> Result<Response, Refusal> {
     let began = Instant::now();
-    let Relay { append, reader, next } = match request {
-        Request::Relay(relay) => relay,
-        Request::Gather(gather) => Relay {
-            append: assemble(peers, &gather).await?,
-            reader: gather.holder,
-            next: Vec::new(),
-        },
+    let (append, reader, passed_on) = match request {
+        Request::Relay(relay) => (relay.append.clone(), relay.reader, pass_on(peers, relay)),
+        Request::Gather(gather) => (assemble(peers, &gather).await?, gather.holder, None),
         _ => return Err(Refusal::Invalid),
     };
-    let passed_on = next.split_first().map(|(&peer, next)| {
-        let append = Append { past_cache: peer != reader, ..append.clone() };
-        peers.request(peer, Request::Relay(Relay { append, reader, next: next.to_vec() }))
-    });
     let writing = Instant::now();
+    // Unlike an ordinary append, the end of a relay cannot bring a deleted block back.
     let stored = execute(Request::Relay(Relay { append, reader, next: Vec::new() }));
     let stored = async { stored.await.map(|_| writing.elapsed()) };
     let (disk, others) = join(stored, OptionFuture::from(passed_on)).await;
@@ -46,32 +41,50 @@ pub async fn carry_out(
     }))
 }
 
-/// Makes the append from this peer's copy of the source, or else from that of the holder.
+fn pass_on(peers: &dyn Peers, Relay { append, reader, next }: Relay) -> Option<PeerFuture> {
+    let (&peer, next) = next.split_first()?;
+    let append = Append { past_cache: peer != reader, ..append };
+    Some(peers.request(peer, Request::Relay(Relay { append, reader, next: next.to_vec() })))
+}
+
+/// Makes the append from this peer's copy of the source. Flushes wait for it, so the holder is asked too if that is slow.
+/// It has just verified its copy, which is therefore in its cache.
 async fn assemble(peers: &dyn Peers, gather: &Gather) -> Result<Append, Refusal> {
-    let Gather { block, epoch, offset, crc, source, holder, past_cache, .. } = *gather;
+    let remote = assemble_from(peers, gather, gather.holder).boxed();
+    let Some(local) = peers.local().filter(|local| *local != gather.holder) else {
+        return remote.await;
+    };
+    let mut own = assemble_from(peers, gather, local).boxed();
+    match timeout(TOLERATED, &mut own).await {
+        Ok(Ok(append)) => Ok(append),
+        Ok(Err(_)) => remote.await,
+        Err(_) => select_ok([own, remote]).await.map(|(append, _)| append),
+    }
+}
+
+async fn assemble_from(
+    peers: &dyn Peers,
+    gather: &Gather,
+    peer: PeerId,
+) -> Result<Append, Refusal> {
+    let Gather { block, epoch, offset, crc, source, past_cache, .. } = *gather;
     let range = |part: &GatherPart| if let GatherPart::Range(it) = part { Some(*it) } else { None };
     let wanted = Vec::from_iter(gather.parts.iter().filter_map(range));
-    let mut failure = Refusal::NoSuchBlock;
-    for peer in peers.local().filter(|local| *local != holder).into_iter().chain([holder]) {
-        // The own disk prefers one large read, and the network the fewest bytes.
-        let span = span(&wanted).filter(|_| Some(peer) == peers.local());
-        let ranges = span.map_or_else(|| wanted.clone(), |span| vec![span]);
-        failure = match peers.request(peer, Request::Read { block: source, ranges }).await {
-            Ok(Response::Data(read)) => match joined(&gather.parts, &read, span) {
-                Some(bytes) if crc32fast::hash(&bytes) == crc => {
-                    let data = Payload::new(bytes, crc);
-                    return Ok(Append { block, epoch, offset, data, sync: false, past_cache });
-                }
-                _ => {
-                    drop(peers.request(peer, Request::Suspect { block: source }));
-                    Refusal::Corrupt
-                }
-            },
-            Ok(_) => Refusal::Invalid,
-            Err(error) => refusal(error),
-        };
+    // The own disk prefers one large read, and the network the fewest bytes.
+    let span = span(&wanted).filter(|_| Some(peer) == peers.local());
+    let ranges = span.map_or(wanted, |span| vec![span]);
+    let answer = peers.request(peer, Request::Read { block: source, ranges }).await;
+    let Response::Data(read) = answer.map_err(refusal)? else { return Err(Refusal::Invalid) };
+    match joined(&gather.parts, &read, span).filter(|bytes| crc32fast::hash(bytes) == crc) {
+        Some(bytes) => {
+            let data = Payload::new(bytes, crc);
+            Ok(Append { block, epoch, offset, data, sync: false, past_cache })
+        }
+        None => {
+            drop(peers.request(peer, Request::Suspect { block: source }));
+            Err(Refusal::Corrupt)
+        }
     }
-    Err(failure)
 }
 
 /// The shortest range that contains all of these.

@@ -1,6 +1,6 @@
 //! Delegated appends between servers over TCP.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -107,16 +107,19 @@ async fn a_peer_gathers_from_its_own_copy_or_that_of_the_holder_and_never_stores
     assert!(cluster.nodes[1].server.service().suspects().await.contains(&block(1)));
 }
 
-/// Peers that never answer.
+/// Only peer 3 answers, with the ranges of [`gathering`]. The local one is peer 1.
 struct Silent;
 
 impl Peers for Silent {
-    fn request(&self, _: PeerId, _: Request) -> PeerFuture {
+    fn request(&self, to: PeerId, _: Request) -> PeerFuture {
+        if to == peer(3) {
+            return ready(Ok(Response::Data("cda".into()))).boxed();
+        }
         pending().boxed()
     }
 
     fn local(&self) -> Option<PeerId> {
-        None
+        Some(peer(1))
     }
 
     fn health(&self) -> watch::Receiver<HealthMap> {
@@ -126,6 +129,13 @@ impl Peers for Silent {
     fn usage(&self, _: PeerId) -> Option<Usage> {
         None
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_with_a_slow_disk_gathers_from_the_holder() {
+    let began = Instant::now();
+    let append = assemble(&Silent, &gathering(2, peer(3))).await.unwrap();
+    assert_eq!((append.data.crc(), began.elapsed()), (crc32fast::hash(b"<cd-a"), TOLERATED));
 }
 
 #[tokio::test]
