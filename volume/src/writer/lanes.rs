@@ -18,8 +18,8 @@ const RELAYED_LEAST: usize = 3 << 20;
 /// After this long without a confirmed relay, one block goes first. The peers may have to connect, or to open their TCP windows
 /// again (RFC 5681, 4.1), which takes too long behind a full queue.
 const WARM_FOR: Duration = Duration::from_secs(1);
-/// After a miss, the client sends the bytes itself for a while.
-const PAUSE: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
+/// After a miss, the client sends the bytes itself for a while. A single miss is common while TCP finds the speed of a link.
+const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 /// A miss that comes this long after the last pause gets the shortest one.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
 
@@ -225,11 +225,11 @@ mod tests {
         lanes.begin(append(0, 0, [1, 2, 3]));
         let missed = Delegated { lacking: peers([1, 2, 3]), ..Delegated::default() };
         let at = |second| start + Duration::from_secs(second);
-        let ends = [0, 1, 6, 16, 100].map(|second| {
+        let ends = [0, 0, 2, 4, 100].map(|second| {
             lanes.record(BlockIndex(0), &missed, at(second));
             assert!(!lanes.is_paused(Kind::Gather, at(second)));
             (second..).find(|second| !lanes.is_paused(Kind::Relay, at(*second))).unwrap()
         });
-        assert_eq!(ends, [5, 5, 16, 36, 105]);
+        assert_eq!(ends, [1, 1, 4, 8, 101]);
     }
 }
