@@ -8,6 +8,7 @@ pub mod failure;
 pub mod interrupt;
 pub mod logging;
 mod report;
+mod system;
 
 // These paths were public in version 0.1.
 pub use torus_client::{address, connection, name, size, stream};

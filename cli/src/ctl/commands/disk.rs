@@ -31,6 +31,7 @@ use self::host::Host;
 use self::plan::{Plan, Target};
 use crate::ctl::arguments::DiskCommand;
 use crate::report::Report;
+use crate::system::cannot;
 
 /// The directory that is locked while the disks are changed.
 const LOCKED_DIR: &str = "/etc/torus";
@@ -99,9 +100,4 @@ fn lock() -> Result<File, Failure> {
         }
         Err(TryLockError::Error(error)) => Err(cannot("lock", Path::new(LOCKED_DIR))(error)),
     }
-}
-
-/// Adds the action and the path to an I/O error.
-fn cannot(action: &str, path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
-    move |error| Failure::failed(format!("cannot {action} {}: {error}", path.display()))
 }

@@ -20,9 +20,9 @@ use torus_dial::{
 };
 use torus_metadata::CredentialsId;
 
-use super::cannot;
 use super::host::Host;
 use crate::ctl::first_admin::user_name;
+use crate::system::cannot;
 
 /// The credentials exist only in this process. Moving the blocks of a large disk can take days.
 const VALID: Duration = Duration::from_secs(30 * 24 * 3600);

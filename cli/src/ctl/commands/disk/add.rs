@@ -24,8 +24,9 @@ use super::ports::{self, Ports};
 use super::records::DiskChange;
 use super::service::Service;
 use super::tenant::{Identity, Roster};
-use super::{cannot, devices, list};
+use super::{devices, list};
 use crate::ctl::arguments::NewDisk;
+use crate::system::cannot;
 
 const DEFAULT_SIZE: StoreSize = StoreSize::Percent(80);
 /// Time for a new daemon to get the metadata and to create its store.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use torus_client::Failure;
 
 use super::records::Drive;
-use super::service;
+use crate::system;
 
 /// How the names of devices begin that belong to guests or to other storage, even while they look unused.
 const VIRTUAL: [&str; 5] = ["nbd", "rbd", "drbd", "zd", "zram"];
@@ -78,7 +78,7 @@ pub(super) fn number_at(path: &Path) -> Option<String> {
 fn list(path: Option<&Path>) -> Result<Vec<Device>, Failure> {
     let columns = "--output=NAME,TYPE,MAJ:MIN,SIZE,RO,ROTA,MOUNTPOINT,PARTUUID,PARTLABEL,TRAN,WWN,MODEL,SERIAL";
     let options = ["--json", "--bytes", "--paths", columns].map(OsStr::new);
-    parse(&service::run("lsblk", options.into_iter().chain(path.map(Path::as_os_str)))?)
+    parse(&system::run("lsblk", options.into_iter().chain(path.map(Path::as_os_str)))?)
 }
 
 fn trimmed<'de, D: serde::Deserializer<'de>>(text: D) -> Result<String, D::Error> {

@@ -12,7 +12,7 @@ use torus_client::Failure;
 use torus_client::credentials::secret_file;
 use torus_dial::small_file;
 
-use super::{cannot, service};
+use crate::system::{self, cannot};
 
 /// The user of the services.
 const USER: &str = "torus";
@@ -148,7 +148,7 @@ impl Mount {
         }
         let options =
             ["--json", "--output=TARGET,SOURCE,MAJ:MIN,FSTYPE", "--target"].map(OsStr::new);
-        let json = service::run("findmnt", options.into_iter().chain([path.as_os_str()]))?;
+        let json = system::run("findmnt", options.into_iter().chain([path.as_os_str()]))?;
         // The last one hides the others that have the same mount point.
         let mount = serde_json::from_str::<Found>(&json)?.filesystems.pop();
         mount.ok_or_else(|| Failure::failed(format!("{} is on no file system", path.display())))
@@ -156,7 +156,7 @@ impl Mount {
 
     pub(super) fn is_in_fstab(&self) -> Result<bool, Failure> {
         let arguments = ["--fstab".as_ref(), "--mountpoint".as_ref(), self.point.as_os_str()];
-        Ok(service::output("findmnt", arguments)?.status.success())
+        Ok(system::output("findmnt", arguments)?.status.success())
     }
 }
 

@@ -16,12 +16,12 @@ use torus_client::{Code, Failure};
 use torus_dial::{is_own_socket, small_file};
 use torus_host::output;
 
-use super::cannot;
 use super::config::Config;
 use super::devices::{self, Device};
 use super::directory::{self, Mount};
 use super::records::Drive;
 use super::service::Service;
+use crate::system::cannot;
 
 /// A failed disk may never answer.
 pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(10);

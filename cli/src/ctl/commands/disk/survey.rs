@@ -24,8 +24,9 @@ use self::verdict::Part;
 pub(super) use self::verdict::{Usability, unfitness};
 use super::devices::{self, Device};
 use super::directory::{self, Content};
+use super::fstab;
 use super::tenant::{Identity, Roster};
-use super::{cannot, fstab, service};
+use crate::system::{self, cannot};
 
 /// How much of a device without a signature must be zero for it to count as blank, in bytes.
 pub(super) const BLANK_START: u64 = 1 << 20;
@@ -118,7 +119,7 @@ impl Survey {
         let ends = all.filter(|other| other.children.is_empty()).map(|other| &*other.path);
         let token = format!("--match-token=UUID={uuid}");
         let options = ["--cache-file=/dev/null", "--output=device", &token].map(Path::new);
-        let found = service::output("blkid", options.into_iter().chain(ends))?.stdout;
+        let found = system::output("blkid", options.into_iter().chain(ends))?.stdout;
         let found = String::from_utf8_lossy(&found);
         let Some(twin) = found.lines().find(|other| Path::new(other) != device.path) else {
             return Ok(());

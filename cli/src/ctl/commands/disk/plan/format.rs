@@ -11,11 +11,12 @@ use uuid::Uuid;
 use crate::ctl::arguments::NewDisk;
 use crate::ctl::commands::disk::devices::{self, Device};
 use crate::ctl::commands::disk::directory::{self, Content};
+use crate::ctl::commands::disk::fstab;
 use crate::ctl::commands::disk::host::Host;
 use crate::ctl::commands::disk::records::Drive;
 use crate::ctl::commands::disk::survey::{BLANK_START, Survey, Usability};
-use crate::ctl::commands::disk::{cannot, fstab, service};
 use crate::ctl::confirm::confirm;
+use crate::system::{self, cannot};
 
 /// A store is one file, and those of ext4 end just below this size (the kernel's `filesystems/ext4/blocks.rst`).
 const EXT4_FILE_MAX: u64 = 16 << 40;
@@ -43,9 +44,9 @@ impl Format {
             return Err(Failure::usage(why));
         }
         let kind = file_system(device.size);
-        service::run(&format!("mkfs.{kind}"), ["-V"])
+        system::run(&format!("mkfs.{kind}"), ["-V"])
             .map_err(|failure| failure.with_hint(format!("install the tools for {kind}")))?;
-        fstab::check_writable()?;
+        system::fstab::check_writable()?;
         let is_remote = devices::needs_network(&survey.devices, &device.number);
         let drives = devices::drives_of(&survey.devices, &device.number);
         let line = fstab::Line { uuid: Uuid::new_v4(), kind, is_remote };
@@ -84,11 +85,11 @@ impl Format {
         if !self.content.is_empty() {
             // Partitions first: they are gone with their table, and their signatures would stay.
             let paths = device.tree().into_iter().rev().map(|part| &*part.path);
-            service::run("wipefs", [Path::new("--all")].into_iter().chain(paths))?;
+            system::run("wipefs", [Path::new("--all")].into_iter().chain(paths))?;
         }
         let options = mkfs_options(&self.line);
         let arguments = options.split(' ').map(Path::new).chain([&*device.path]);
-        service::run(&format!("mkfs.{}", self.line.kind), arguments)?;
+        system::run(&format!("mkfs.{}", self.line.kind), arguments)?;
         self.line.add()?;
         fstab::mount(&device.path, &self.point())
     }

@@ -15,10 +15,11 @@ use crate::ctl::commands::disk::access::Session;
 use crate::ctl::commands::disk::add::DataDir;
 use crate::ctl::commands::disk::devices::{self, Device};
 use crate::ctl::commands::disk::directory::{self, Content, Mount};
+use crate::ctl::commands::disk::fstab;
 use crate::ctl::commands::disk::host::Host;
 use crate::ctl::commands::disk::survey::{Formatted, Survey};
 use crate::ctl::commands::disk::tenant::{Identity, Roster};
-use crate::ctl::commands::disk::{cannot, fstab};
+use crate::system::cannot;
 
 /// What a command names.
 #[derive(Clone)]

@@ -13,7 +13,7 @@ use torus_host::mounts;
 
 use super::signatures::Signature;
 use crate::ctl::commands::disk::devices::{self, Device};
-use crate::ctl::commands::disk::{cannot, fstab};
+use crate::system::{cannot, fstab};
 
 const CRYPTTAB: &str = "/etc/crypttab";
 const COMMAND_LINE: &str = "/proc/cmdline";

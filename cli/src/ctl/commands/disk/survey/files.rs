@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use torus_client::Failure;
 
-use super::super::service;
 use crate::ctl::commands::disk::directory::{self, Content, KEY_FILE};
 use crate::ctl::commands::disk::tenant::{FILE_MAX, Identity};
+use crate::system;
 
 /// All directories down to this depth are searched. One level below, those are whose name contains [`HINT`], such as
 /// `var/lib/torus`.
@@ -168,7 +168,7 @@ impl Reader {
         if let Self::Ext = self {
             let command = format!("cat <{inode}>");
             let options = ["-c", "-R", &command].map(Path::new);
-            return Ok(service::output("debugfs", options.into_iter().chain([device]))?.stdout);
+            return Ok(system::output("debugfs", options.into_iter().chain([device]))?.stdout);
         }
         // `stack` prints where the block is. So does `daddr`, but its words differ between versions.
         let commands = [&format!("inode {inode}"), "print core.size", "dblock 0", "stack"];
@@ -188,11 +188,11 @@ impl Reader {
             Self::Ext => {
                 let mut script = tempfile::NamedTempFile::new()?;
                 writeln!(script, "{}", commands.join("\n"))?;
-                service::run("debugfs", [Path::new("-c"), Path::new("-f"), script.path(), device])
+                system::run("debugfs", [Path::new("-c"), Path::new("-f"), script.path(), device])
             }
             Self::Xfs => {
                 let commands = commands.iter().flat_map(|command| ["-c", command]);
-                service::run(
+                system::run(
                     "xfs_db",
                     ["-r"].into_iter().chain(commands).map(Path::new).chain([device]),
                 )
@@ -210,7 +210,7 @@ fn search_btrfs(device: &Path) -> Result<Vec<Identity>, Failure> {
             .chain(options)
             .copied()
             .chain(["--path-regex", pattern]);
-        service::run("btrfs", options.map(Path::new).chain([device, copies.path()]))
+        system::run("btrfs", options.map(Path::new).chain([device, copies.path()]))
     };
     let name = "/[^/]*";
     // The root of a system is usually a subvolume like `@`, and after a rollback a snapshot.

@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::Deserialize;
 use torus_client::Failure;
 
-use crate::ctl::commands::disk::{cannot, service};
+use crate::system::{self, cannot};
 
 /// Where Btrfs has `num_devices`: its superblock is at 64 KiB (`struct btrfs_super_block` in linux/btrfs_tree.h).
 const BTRFS_DEVICES_AT: u64 = 0x1_0088;
@@ -42,7 +42,7 @@ pub(super) fn of(device: &Path) -> Result<Vec<Signature>, Failure> {
         signatures: Vec<Signature>,
     }
     let options = ["--json", "--output=TYPE,UUID,LABEL,USAGE"].map(Path::new);
-    let json = service::run("wipefs", options.into_iter().chain([device]))?;
+    let json = system::run("wipefs", options.into_iter().chain([device]))?;
     // Before util-linux 2.37, an empty table is no text at all.
     if json.trim().is_empty() {
         return Ok(Vec::new());

@@ -8,7 +8,8 @@ use torus_client::Failure;
 use torus_host::loops::{self, Loop};
 use torus_host::output;
 
-use crate::ctl::commands::disk::{cannot, devices};
+use crate::ctl::commands::disk::devices;
+use crate::system::cannot;
 
 /// The workers of udev, which read a device for a moment after each change. Their name depends on the version.
 const UDEV: [&str; 2] = ["systemd-udevd", "(udev-worker)"];

@@ -1,0 +1,110 @@
+//! The programs, files and services of this host, for the commands that set it up.
+
+pub(crate) mod fstab;
+
+use std::env;
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::Path;
+use std::process::{Command, Output};
+
+use torus_client::Failure;
+
+/// Where systemd finds the units of packages (systemd.unit(5), "Unit File Load Path").
+const UNIT_DIRS: [&str; 4] = [
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+    "/usr/local/lib/systemd/system",
+    "/etc/systemd/system",
+];
+
+/// Why this host cannot run a unit of the package, if it cannot.
+pub(crate) fn lack_of(unit: &str) -> Option<String> {
+    // The test of sd_booted(3).
+    if !Path::new("/run/systemd/system").is_dir() {
+        return Some("this host does not run systemd".to_owned());
+    }
+    let is_installed = UNIT_DIRS.iter().any(|dir| Path::new(dir).join(unit).exists());
+    (!is_installed).then(|| format!("the package of Torus with {unit} is not installed"))
+}
+
+/// Adds the action and the path to an I/O error.
+pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
+    move |error| Failure::failed(format!("cannot {action} {}: {error}", path.display()))
+}
+
+/// Replaces a file atomically and durably. It keeps its owner and mode; everybody can read a new one.
+pub(crate) fn write(path: &Path, text: impl AsRef<[u8]>) -> io::Result<()> {
+    let former = fs::metadata(path).ok();
+    let path = if former.is_some() { path.canonicalize()? } else { path.to_owned() };
+    let dir = path.parent().ok_or(ErrorKind::InvalidInput)?;
+    create_dir(dir)?;
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    file.write_all(text.as_ref())?;
+    fchown(&file, former.as_ref().map(MetadataExt::uid), former.as_ref().map(MetadataExt::gid))?;
+    let mode = former.map_or(Permissions::from_mode(0o644), |former| former.permissions());
+    file.as_file().set_permissions(mode)?;
+    file.as_file().sync_all()?;
+    file.persist(&path)?;
+    File::open(dir)?.sync_all()
+}
+
+/// Creates a directory if it is missing. Everybody can read it, whatever the umask is.
+pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
+    if dir.exists() {
+        return Ok(());
+    }
+    fs::create_dir(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(0o755))
+}
+
+pub(crate) fn delete(path: &Path) -> Result<(), Failure> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot("delete", path)(error)),
+        _ => Ok(()),
+    }
+}
+
+/// Runs a program that must succeed, and returns what it prints.
+pub(crate) fn run(
+    program: &str,
+    arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
+) -> Result<String, Failure> {
+    let Output { status, stdout, stderr } = output(program, arguments)?;
+    if !status.success() {
+        let reason = String::from_utf8_lossy(&stderr);
+        return Err(Failure::failed(format!("{program} failed ({status}): {}", reason.trim())));
+    }
+    Ok(String::from_utf8_lossy(&stdout).into_owned())
+}
+
+/// Runs a program whose exit code is an answer.
+pub(crate) fn output(
+    program: &str,
+    arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
+) -> Result<Output, Failure> {
+    // On Debian, the `PATH` of cron jobs and of `su` without a login lacks the tools for file systems.
+    let mut path = env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+    path.push(":/usr/sbin:/sbin");
+    let output = Command::new(program).env("PATH", path).args(arguments).output();
+    output.map_err(cannot("run", Path::new(program)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_file_keeps_its_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("disks/40001.toml");
+        let mode = || fs::metadata(&path).unwrap().mode() & 0o777;
+        write(&path, "one").unwrap();
+        assert_eq!(mode(), 0o644);
+        fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+        write(&path, "two").unwrap();
+        assert_eq!((mode(), fs::read_to_string(&path).unwrap()), (0o600, "two".to_owned()));
+    }
+}
