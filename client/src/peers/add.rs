@@ -1,14 +1,17 @@
 //! Adds peers: waits for the peers to answer, then changes the ring.
 
 use torus_distributor::PeerError;
-use torus_metadata::{AdminClient, AdminError, FeatureLevel, NodeId, Peer, Ring, host_of};
+use torus_metadata::{
+    AdminClient, AdminError, Effect, FeatureLevel, Force, NodeId, Peer, Ring, host_of,
+};
 
+use crate::admission::admit;
 use crate::cluster::{Cluster, Rehearsed, wait_for};
 use crate::cluster::{resolves, unresolved};
 use crate::metadata::{Daemon, Metadata};
 use crate::peer_name::PeerName;
 use crate::peers::probe::{Statuses, statuses};
-use crate::peers::rings::{change, missing};
+use crate::peers::rings::{change, missing, with_host};
 use crate::peers::space::shortage_warning;
 use crate::peers::startup::{START_TIMEOUT, gather};
 use crate::status::group::{MemberProbe, probe};
@@ -30,6 +33,26 @@ pub struct Added {
 pub async fn named(cluster: &Cluster, names: &[PeerName]) -> Result<Added, Failure> {
     let (_, peers) = find(cluster, names).await?;
     add(cluster, &peers, &[]).await
+}
+
+/// Adds the first peer of a host. A small cluster [gets another copy](with_host) with it, if there is room for that.
+pub async fn host(cluster: &Cluster, name: &PeerName) -> Result<Added, Failure> {
+    let (Metadata { ring: before, .. }, peers) = find(cluster, std::slice::from_ref(name)).await?;
+    if let Some(ring) = with_host(&before, &peers).filter(|it| it.replication > before.replication)
+    {
+        let copies = ring.replication;
+        let effect = Effect { ring: Some(ring), ..Effect::default() };
+        if let Err(objection) = admit(cluster, effect, Force::No).await {
+            let shortage = Some(format!(
+                "volumes do not get {copies} copies yet ({}); run 'torusctl ring set-replication {copies}' later",
+                objection.line()
+            ));
+            return Ok(Added { shortage, ..add(cluster, &peers, &[]).await? });
+        }
+    }
+    let ring = cluster.change_ring(|ring| with_host(ring, &peers)).await?;
+    let shortage = shortage_warning(cluster, &before).await?;
+    Ok(Added { peers: missing(&before, &peers), silent: Vec::new(), ring, shortage })
 }
 
 /// Adds every peer that answers.

@@ -27,6 +27,20 @@ pub fn change(ring: &Ring, joining: &[Peer], leaving: &[PeerId]) -> Option<Ring>
     next(ring, Ring { kind: RingKind::Ketama, members, ..ring.clone() })
 }
 
+/// The ring with the peers of a host that joins. If the ring has a copy on each of its hosts, and fewer than three, the new
+/// host gets one too. Any other number was chosen by somebody, and stays.
+pub fn with_host(ring: &Ring, joining: &[Peer]) -> Option<Ring> {
+    const USUAL_COPIES: u32 = 3;
+    let hosts = |ring: &Ring| {
+        Domains::of(ring).hosts(&Vec::from_iter(ring.members.iter().map(|member| member.peer)))
+    };
+    let after = change(ring, joining, &[])?;
+    let gains_copy = ring.replication < USUAL_COPIES
+        && ring.replication as usize == hosts(ring)
+        && hosts(&after) > hosts(ring);
+    Some(Ring { replication: ring.replication + u32::from(gains_copy), ..after })
+}
+
 /// The ring with this number of copies; `None` if it has them already.
 pub fn with_replication(ring: &Ring, replication: u32) -> Option<Ring> {
     next(ring, Ring { replication, ..ring.clone() })
@@ -131,6 +145,28 @@ mod tests {
         let found = change(&empty, &[peer(1)], &[]).unwrap();
         assert_eq!((found.kind, found.present()), (RingKind::Ketama, vec![peer(1).id]));
         assert_eq!(change(&empty, &[], &[peer(1).id]), None);
+    }
+
+    #[test]
+    fn a_cluster_gets_its_copies_as_hosts_join() {
+        // Each digit is the host of the next disk.
+        let copies = |first, hosts: &str| {
+            let mut ring = Ring { replication: first, members: vec![], ..ring(&[1]) };
+            let join = |(number, host)| {
+                let disk = [Peer { address: format!("host{host}:{number}"), ..peer(number) }];
+                ring = with_host(&ring, &disk).unwrap();
+                assert_eq!(with_host(&ring, &disk), None, "a repetition changes nothing");
+                ring.replication.to_string()
+            };
+            (1..).zip(hosts.chars()).map(join).collect::<String>()
+        };
+        assert_eq!(copies(1, "112234"), "112233");
+        assert_eq!(copies(4, "12345"), "44444");
+        let two_of_three = Ring { replication: 2, members: vec![], ..ring(&[1]) };
+        let [a, b, c, d] =
+            [1, 2, 3, 4].map(|it| Peer { address: format!("host{it}:1"), ..peer(it) });
+        let two_of_three = change(&two_of_three, &[a, b, c], &[]).unwrap();
+        assert_eq!(with_host(&two_of_three, &[d]).unwrap().replication, 2);
     }
 
     #[test]
