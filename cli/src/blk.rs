@@ -1,30 +1,36 @@
 //! `torusblk`: serves volumes to clients.
 
+mod mount;
+mod service;
+
+use std::fs;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use torus_client::Failure;
 use torus_client::address::Address;
+use torus_client::cluster::Cluster;
 use torus_client::credentials::SecurityArguments;
 use torus_client::name::Source;
 use torus_client::size::Bytes;
 use torus_client::volume_key::KeyArguments;
+use torus_client::{Code, Failure};
 use torus_frontend::attach::background::{self, Process};
 use torus_frontend::memory::Memory;
 use torus_frontend::parking::attendant;
 use torus_frontend::serve::{Guests, Sockets};
 use torus_frontend::{attach, serve};
 use torus_host::threads;
-use torus_host::{hangup, heap, helpers, logging, open_files};
+use torus_host::{hangup, heap, helpers, logging, open_files, output};
 
 use crate::report::{Report, cell, table};
 
 const EXAMPLES: &str = "\
 Examples:
-  sudo torusblk attach disk      make volume disk a disk of this host, /dev/nbdN
-  sudo torusblk detach disk      detach it again
-  torusblk nbdserve disk         serve it to NBD clients at nbd://127.0.0.1:10809/disk
+  sudo torusblk mount data /srv/data  mount volume data, now and at every boot
+  sudo torusblk attach disk           make volume disk a disk of this host, /dev/nbdN
+  torusblk nbdserve disk              serve it to NBD clients at nbd://127.0.0.1:10809/disk
 
 'torusctl volume create NAME SIZE' creates a volume.";
 
@@ -44,6 +50,14 @@ Examples:
 
 If the background process is killed, I/O waits. Run the same command again to continue.
 To attach a volume at boot: sudo systemctl enable --now torusblk@disk";
+
+const MOUNT_EXAMPLES: &str = "\
+Examples:
+  sudo torusblk mount data /srv/data
+  sudo torusblk mount data@monday /mnt/monday
+  sudo torusblk unmount /srv/data
+
+It finds the cluster, the credentials and keys as the services do, in /etc/default/torus.";
 
 const NBD_EXAMPLES: &str = "\
 Ctrl-C and SIGTERM detach the device if it is not mounted. Otherwise, I/O waits until
@@ -106,6 +120,21 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Mount a volume, now and at every boot; a new one is formatted first. Needs root.
+    #[command(after_help = MOUNT_EXAMPLES)]
+    Mount {
+        /// Snapshots and times like db@14:03:07 are mounted read-only, and only until the next boot.
+        #[arg(value_name = "VOLUME[@SNAPSHOT]")]
+        volume: Source,
+        /// An empty or a new folder.
+        folder: PathBuf,
+    },
+    /// Unmount a volume, and no longer mount it at boot. It keeps its data.
+    #[command(alias = "umount")]
+    Unmount {
+        #[arg(value_name = "VOLUME|FOLDER")]
+        target: String,
+    },
     /// Serve volumes and snapshots to NBD clients such as QEMU, nbdcopy and fio.
     #[command(after_help = SERVE_EXAMPLES)]
     Nbdserve {
@@ -156,14 +185,10 @@ enum Command {
 
 /// Runs a command until it is done or the process is stopped.
 pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
-    if arguments.etcd.is_some() {
-        return Err(Failure::usage(
-            "no etcd is needed: name a daemon of the cluster with -C HOST:PORT",
-        ));
-    }
+    let arguments = check(arguments)?;
     // The background process logs to the kernel's log, which is small.
     let level = match arguments.command {
-        Command::Attach(_) => "warn",
+        Command::Attach(_) | Command::Mount { .. } | Command::Unmount { .. } => "warn",
         _ => "info,torus_distributor::peers=warn",
     };
     crate::logging::start(arguments.log.as_deref().unwrap_or(level), arguments.log_format)?;
@@ -212,6 +237,14 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
                 attach::run(cluster, options, memory, background).await
             }
             Command::Detach { disk, force } => attach::detach(&disk, force).await,
+            Command::Mount { volume, folder } => {
+                let done =
+                    mount::mount(&Cluster::new(&arguments.cluster), &volume, &folder).await?;
+                Ok(output::print(&done).map(drop)?)
+            }
+            Command::Unmount { target } => {
+                Ok(output::print(&mount::unmount(&target).await?).map(drop)?)
+            }
             Command::List { json } => list(json),
             Command::Parked { patience } => attendant::run(patience).await,
         }
@@ -219,6 +252,52 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     runtime.shutdown_background();
     logging::finish();
     result.map(|()| ExitCode::SUCCESS)
+}
+
+/// Refuses what cannot work. Returns the arguments to go on with.
+fn check(arguments: Arguments) -> Result<Arguments, Failure> {
+    if arguments.etcd.is_some() {
+        return Err(Failure::usage(
+            "no etcd is needed: name a daemon of the cluster with -C HOST:PORT",
+        ));
+    }
+    match arguments.command {
+        Command::Nbdserve { .. } | Command::List { .. } | Command::Parked { .. } => Ok(arguments),
+        Command::Mount { .. } => check_root().and_then(|()| as_for_service()),
+        _ => check_root().map(|()| arguments),
+    }
+}
+
+/// The kernel's NBD driver needs `CAP_SYS_ADMIN`, which is bit 21 (linux/capability.h). If that is unknown, it decides.
+fn check_root() -> Result<(), Failure> {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    match effective.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()) {
+        Some(bits) if bits & (1 << 21) == 0 => {
+            Err(Failure::new(Code::Forbidden, "this needs root").with_hint("use sudo"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The arguments in the environment of the services. Fails if the command line would connect in another way.
+fn as_for_service() -> Result<Arguments, Failure> {
+    service::adopt_environment()?;
+    let usage = |error| {
+        Failure::usage(format!("{}: {}", service::ENVIRONMENT, crate::failure::usage_line(&error)))
+    };
+    let plain = Arguments::try_parse_from(["torusblk", "list"]).map_err(usage)?;
+    let given = Arguments::try_parse().map_err(usage)?;
+    if (&given.cluster, &given.security, &given.key)
+        != (&plain.cluster, &plain.security, &plain.key)
+    {
+        return Err(Failure::usage("a mount has to work at boot, where there are no options")
+            .with_hint(format!(
+                "set their variables in {}; 'torusblk --help' names them",
+                service::ENVIRONMENT
+            )));
+    }
+    Ok(given)
 }
 
 /// Prints the disks of this host.

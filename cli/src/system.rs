@@ -1,6 +1,7 @@
 //! The programs, files and services of this host, for the commands that set it up.
 
 pub(crate) mod fstab;
+pub(crate) mod signatures;
 
 use std::env;
 use std::ffi::OsStr;
@@ -28,6 +29,19 @@ pub(crate) fn lack_of(unit: &str) -> Option<String> {
     }
     let is_installed = UNIT_DIRS.iter().any(|dir| Path::new(dir).join(unit).exists());
     (!is_installed).then(|| format!("the package of Torus with {unit} is not installed"))
+}
+
+/// The error that the program of a service printed when it ended just now.
+pub(crate) fn last_error(unit: &str) -> Option<String> {
+    let unit = format!("_SYSTEMD_UNIT={unit}");
+    run("journalctl", ["--sync"]).ok()?;
+    let log = run("journalctl", [&unit, "--since=-10s", "--output=cat", "--quiet"]).ok()?;
+    log.lines().rev().find_map(|line| line.strip_prefix("error: ")).map(str::to_owned)
+}
+
+/// Whether the kernel's NBD driver is loaded, or can be.
+pub(crate) fn has_nbd_driver() -> bool {
+    Path::new("/sys/module/nbd").exists() || run("modprobe", ["--dry-run", "nbd"]).is_ok()
 }
 
 /// Adds the action and the path to an I/O error.

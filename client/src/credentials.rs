@@ -46,7 +46,7 @@ pub const QUIET: Duration = Duration::from_secs(65);
 const FILE: &str = "admin.pem";
 
 /// How to connect to the daemons.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct SecurityArguments {
     /// File with credentials [default: those of all clusters in ~/.config/torus]
     #[arg(long, global = true, value_name = "FILE", env = "TORUS_CREDENTIALS")]

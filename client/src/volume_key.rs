@@ -24,7 +24,7 @@ use crate::name::final_name;
 const KEY_MAX: u64 = 16 << 20;
 
 /// How to get the keys.
-#[derive(Clone, Debug, Default, Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct KeyArguments {
     /// File with the key or passphrase of encrypted volumes [default: ask for it]
     #[arg(long, global = true, value_name = "FILE", env = "TORUS_KEY_FILE")]

@@ -41,6 +41,11 @@ pub(crate) fn remove(point: &Path) -> Result<(), Failure> {
     replace(&without_line(&read()?, point))
 }
 
+/// A path as a field of a line (fstab(5)).
+pub(crate) fn field(path: &str) -> String {
+    path.replace('\\', r"\134").replace(' ', r"\040")
+}
+
 fn replace(table: &[u8]) -> Result<(), Failure> {
     write(Path::new(FSTAB), table).map_err(cannot("write", Path::new(FSTAB)))
 }

@@ -8,41 +8,41 @@ use std::path::Path;
 use serde::Deserialize;
 use torus_client::Failure;
 
-use crate::system::{self, cannot};
+use super::{cannot, run};
 
 /// Where Btrfs has `num_devices`: its superblock is at 64 KiB (`struct btrfs_super_block` in linux/btrfs_tree.h).
 const BTRFS_DEVICES_AT: u64 = 0x1_0088;
 
 /// What wipefs(8) has found. The names of the kinds are those of libblkid's `superblocks`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(super) struct Signature {
+pub(crate) struct Signature {
     #[serde(rename = "type")]
-    pub(super) kind: String,
-    pub(super) uuid: Option<String>,
-    pub(super) label: Option<String>,
+    pub(crate) kind: String,
+    pub(crate) uuid: Option<String>,
+    pub(crate) label: Option<String>,
     /// Such as `filesystem` or `raid`.
-    pub(super) usage: Option<String>,
+    pub(crate) usage: Option<String>,
     /// Whether it is a Btrfs that has further devices.
     #[serde(skip)]
-    pub(super) is_spread: bool,
+    pub(crate) is_spread: bool,
 }
 
 /// What a device is part of. Nothing on this host shows whether that is still wanted: it may be stopped, or run elsewhere.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Membership {
-    pub(super) role: &'static str,
+    pub(crate) role: &'static str,
     /// The command that releases the device, with `DEVICE` in place of its name.
-    pub(super) release: &'static str,
+    pub(crate) release: &'static str,
 }
 
 /// They are read from the device: what udev remembers may be outdated.
-pub(super) fn of(device: &Path) -> Result<Vec<Signature>, Failure> {
+pub(crate) fn of(device: &Path) -> Result<Vec<Signature>, Failure> {
     #[derive(Deserialize)]
     struct Found {
         signatures: Vec<Signature>,
     }
     let options = ["--json", "--output=TYPE,UUID,LABEL,USAGE"].map(Path::new);
-    let json = system::run("wipefs", options.into_iter().chain([device]))?;
+    let json = run("wipefs", options.into_iter().chain([device]))?;
     // Before util-linux 2.37, an empty table is no text at all.
     if json.trim().is_empty() {
         return Ok(Vec::new());
@@ -61,7 +61,7 @@ pub(super) fn of(device: &Path) -> Result<Vec<Signature>, Failure> {
 }
 
 impl Signature {
-    pub(super) fn membership(&self) -> Option<Membership> {
+    pub(crate) fn membership(&self) -> Option<Membership> {
         const WIPEFS: &str = "'wipefs --all DEVICE'";
         let (role, release) = match self.kind.as_str() {
             "LVM2_member" | "LVM1_member" => (

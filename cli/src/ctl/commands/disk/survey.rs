@@ -5,7 +5,6 @@
 mod boot;
 mod files;
 mod obstacle;
-mod signatures;
 mod users;
 mod verdict;
 
@@ -26,7 +25,7 @@ use super::devices::{self, Device};
 use super::directory::{self, Content};
 use super::fstab;
 use super::tenant::{Identity, Roster};
-use crate::system::{self, cannot};
+use crate::system::{self, cannot, signatures};
 
 /// How much of a device without a signature must be zero for it to count as blank, in bytes.
 pub(super) const BLANK_START: u64 = 1 << 20;

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use torus_client::Failure;
 use torus_host::mounts;
 
-use super::signatures::Signature;
 use crate::ctl::commands::disk::devices::{self, Device};
+use crate::system::signatures::Signature;
 use crate::system::{cannot, fstab};
 
 const CRYPTTAB: &str = "/etc/crypttab";

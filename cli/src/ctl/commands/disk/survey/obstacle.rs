@@ -7,9 +7,9 @@ use torus_client::size::Bytes;
 use torus_client::{Code, Failure};
 
 use super::boot::Reference;
-use super::signatures::Membership;
 use super::users::Holder;
 use crate::ctl::commands::disk::tenant::Tenant;
+use crate::system::signatures::Membership;
 
 /// A fifth of this holds the metadata and what the file system needs for itself.
 pub(super) const SIZE_MIN: Bytes = Bytes(1 << 30);

@@ -7,10 +7,10 @@ use torus_client::size::Bytes;
 
 use super::boot::Reference;
 use super::obstacle::{Obstacle, SIZE_MIN};
-use super::signatures::Signature;
 use super::users::User;
 use crate::ctl::commands::disk::devices::{self, Device};
 use crate::ctl::commands::disk::tenant::{Identity, Roster, Tenant};
+use crate::system::signatures::Signature;
 
 #[derive(Debug)]
 pub(crate) enum Usability {

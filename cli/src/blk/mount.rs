@@ -1,0 +1,304 @@
+//! `torusblk mount` and `unmount`: the file system of a volume in a folder of this host.
+//!
+//! A volume gets the service `torusblk@VOLUME` and a line in `/etc/fstab`, so that it is mounted at every boot. A snapshot is
+//! mounted read-only, and only until the next one.
+
+use std::env;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use torus_client::cluster::Cluster;
+use torus_client::credentials::caller;
+use torus_client::name::Source;
+use torus_client::{Code, Failure};
+use torus_frontend::attach::detach;
+use torus_frontend::attach::list::{Attached, attached};
+use torus_host::mounts;
+use torus_metadata::Volume;
+
+use super::service::{self, Service};
+use crate::system::{self, cannot, fstab, run, signatures};
+
+/// `torus.rules` links the devices here.
+const DEVICES: &str = "/dev/torus";
+/// The boot does not wait for the cluster, and systemd mounts the volume whenever that answers (systemd.mount(5)).
+const OPTIONS: &str = "_netdev,nofail,x-systemd.device-timeout=infinity,discard,noatime";
+
+/// Returns what it has done. Can be interrupted and repeated.
+pub(super) async fn mount(
+    cluster: &Cluster,
+    source: &Source,
+    folder: &Path,
+) -> Result<String, Failure> {
+    let folder = &resolve(folder)?;
+    if !system::has_nbd_driver() {
+        return Err(Failure::failed("this kernel lacks the module nbd")
+            .with_hint("install the package with the further modules of your kernel"));
+    }
+    match source {
+        Source::Volume(name) => mount_volume(cluster, name, folder).await,
+        Source::Snapshot(_) => mount_snapshot(&source.to_string(), folder).await,
+    }
+}
+
+async fn mount_volume(cluster: &Cluster, name: &str, folder: &Path) -> Result<String, Failure> {
+    service::check_installed()?;
+    fstab::check_writable()?;
+    let volume = cluster.volume(name).await?;
+    let (name, service) = (&volume.name, Service::of(&volume.name));
+    let is_listed = is_listed(&fstab::read()?, name, folder)?;
+    let (disk, was_active) = (find(name)?, service.is_active()?);
+    let is_mounted = disk.as_ref().is_some_and(|it| it.mounts.iter().any(|it| folder == it));
+    if !is_mounted {
+        check_empty(folder)?;
+    }
+    if !was_active {
+        service::check_key(&volume)?;
+        check_free(&volume, disk.as_ref())?;
+    }
+
+    service.start()?;
+    let device = Path::new(DEVICES).join(name);
+    let mut text = String::new();
+    let prepared = file_system(&device).and_then(|found| match found {
+        Some(kind) => Ok(kind),
+        None => {
+            format(&volume, &device)?;
+            text = format!("Formatted the new volume {name} with ext4.\n");
+            Ok("ext4".to_owned())
+        }
+    });
+    let mounted = prepared.and_then(|kind| {
+        if !is_mounted {
+            mount_at(&device, folder, "discard,noatime")?;
+        }
+        Ok(kind)
+    });
+    if mounted.is_err() && !was_active {
+        service.stop()?;
+    }
+    let kind = mounted?;
+    service.enable()?;
+    if !is_listed {
+        let point = fstab::field(&folder.to_string_lossy());
+        fstab::add(&format!("{} {point} {kind} {OPTIONS} 0 0", device.display()))?;
+    }
+    run("systemctl", ["daemon-reload"])?;
+    Ok(format!("{text}Volume {name} is mounted on {}, now and at every boot.\n", folder.display()))
+}
+
+async fn mount_snapshot(name: &str, folder: &Path) -> Result<String, Failure> {
+    let text =
+        format!("{name} is mounted read-only on {}, until the next boot.\n", folder.display());
+    if let Some(disk) = find(name)? {
+        return match disk.mounts.iter().any(|it| folder == it) {
+            true => Ok(text),
+            false => Err(attached_already(&disk)),
+        };
+    }
+    check_empty(folder)?;
+    let device = attach_with_scratch(name)?;
+    let mounted = file_system(&device).and_then(|kind| match kind.as_deref() {
+        None => Err(Failure::new(Code::WrongState, format!("{name} has no file system"))),
+        // XFS refuses the UUID of a file system that is mounted.
+        Some("xfs") => mount_at(&device, folder, "ro,nouuid"),
+        Some(_) => mount_at(&device, folder, "ro"),
+    });
+    if mounted.is_err() {
+        detach(&device.to_string_lossy(), false).await?;
+    }
+    mounted.map(|()| text)
+}
+
+/// A file system that was in use has to replay its log. The process that serves the device outlives this one.
+fn attach_with_scratch(name: &str) -> Result<PathBuf, Failure> {
+    let mut attach = Command::new(env::current_exe()?);
+    let attached = attach.args(["attach", "--scratch", "--", name]).output()?;
+    match attached.status.success() {
+        true => Ok(String::from_utf8(attached.stdout)?.trim_end().into()),
+        false => {
+            let error = String::from_utf8_lossy(&attached.stderr);
+            Err(Failure::failed(error.trim().trim_start_matches("error: ").to_owned()))
+        }
+    }
+}
+
+/// Undoes [`mount`], for the volume or snapshot with this name or folder. It keeps its data.
+pub(super) async fn unmount(target: &str) -> Result<String, Failure> {
+    let listed = listed(&fstab::read()?);
+    let disks = attached()?;
+    let mounted = disks.iter().flat_map(|it| it.mounts.iter().map(|point| (&it.volume, point)));
+    let mut all = Vec::from_iter(mounted.map(|(name, point)| (name.clone(), PathBuf::from(point))));
+    all.extend(listed.clone());
+    let folder = resolve(Path::new(target)).ok();
+    let by_name = all.iter().map(|it| &it.0).chain(disks.iter().map(|it| &it.volume));
+    let by_folder = all.iter().filter(|(_, point)| Some(point) == folder.as_ref()).map(|it| &it.0);
+    let Some(name) = by_name.filter(|name| *name == target).chain(by_folder).next() else {
+        return Err(Failure::new(Code::NotFound, format!("no volume is mounted as {target}"))
+            .with_hint("'torusblk list' shows those that are"));
+    };
+    for point in disks.iter().filter(|it| it.volume == *name).flat_map(|it| it.mounts.iter().rev())
+    {
+        run("umount", [point]).map_err(|failure| {
+            failure.with_hint(format!("leave {point}, and end the programs that use it"))
+        })?;
+    }
+    for (_, point) in listed.iter().filter(|it| it.0 == *name) {
+        fstab::remove(point)?;
+    }
+    if matches!(name.parse()?, Source::Volume(_)) && service::check_installed().is_ok() {
+        Service::of(name).remove()?;
+    }
+    if find(name)?.is_some() {
+        detach(name, false).await?;
+    }
+    Ok(format!("{name} is no longer mounted on this host. It keeps its data.\n"))
+}
+
+/// The absolute path without symbolic links, as the kernel lists it. It need not exist.
+fn resolve(folder: &Path) -> Result<PathBuf, Failure> {
+    let folder = std::path::absolute(folder).map_err(cannot("find", folder))?;
+    let resolved = folder.ancestors().find_map(|known| {
+        let rest = folder.strip_prefix(known).ok()?;
+        Some(known.canonicalize().ok()?.components().chain(rest.components()).collect::<PathBuf>())
+    });
+    let is_plain = |it: &PathBuf| {
+        it.to_str().is_some_and(|text| !text.contains(char::is_control) && !text.contains("/.."))
+    };
+    resolved.filter(is_plain).ok_or_else(|| Failure::usage(format!("{folder:?} is no plain path")))
+}
+
+fn find(name: &str) -> Result<Option<Attached>, Failure> {
+    Ok(attached()?.into_iter().find(|disk| disk.volume == name))
+}
+
+/// The volumes in `/etc/fstab`, with their folders.
+fn listed(table: &[u8]) -> Vec<(String, PathBuf)> {
+    let volume = |line: Vec<PathBuf>| {
+        Some((line.first()?.strip_prefix(DEVICES).ok()?.to_str()?.to_owned(), line.get(1)?.clone()))
+    };
+    mounts::table_lines(table).filter_map(volume).collect()
+}
+
+/// Whether `/etc/fstab` has this mount. Fails if it has another for the volume or for the folder.
+fn is_listed(table: &[u8], name: &str, folder: &Path) -> Result<bool, Failure> {
+    match listed(table).into_iter().find(|it| it.0 == name) {
+        Some((_, point)) if point == folder => Ok(true),
+        Some((_, point)) => {
+            Err(Failure::new(Code::InUse, format!("volume {name} belongs on {}", point.display()))
+                .with_hint(format!("to move it, run 'sudo torusblk unmount {name}' first")))
+        }
+        None if mounts::listed_points(table).any(|point| point == folder) => {
+            let why = format!("/etc/fstab mounts something else on {}", folder.display());
+            Err(Failure::new(Code::InUse, why).with_hint("choose another folder"))
+        }
+        None => Ok(false),
+    }
+}
+
+/// A mount would hide what is in the folder.
+fn check_empty(folder: &Path) -> Result<(), Failure> {
+    let is_empty = match fs::read_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => true,
+        entries => entries.map_err(cannot("read", folder))?.next().is_none(),
+    };
+    if is_empty && !fstab::is_mounted(folder)? {
+        return Ok(());
+    }
+    let why =
+        format!("{} is in use: it has files, or something is mounted there", folder.display());
+    Err(Failure::new(Code::InUse, why).with_hint("choose an empty or a new folder"))
+}
+
+/// The service would wait for ever for a volume that another program has open.
+fn check_free(volume: &Volume, disk: Option<&Attached>) -> Result<(), Failure> {
+    match (disk, volume.user()) {
+        // Its process is gone, and the service takes its device over.
+        (Some(Attached { process: None, .. }), _) | (None, None) => Ok(()),
+        (Some(disk), _) => Err(attached_already(disk)),
+        (None, Some(user)) => {
+            let name = &volume.name;
+            Err(Failure::new(Code::InUse, format!("volume {name} is in use by {user}")).with_hint(
+                format!(
+                    "only one host at a time can use it: run 'sudo torusblk unmount {name}' there"
+                ),
+            ))
+        }
+    }
+}
+
+fn attached_already(Attached { volume, device, .. }: &Attached) -> Failure {
+    Failure::new(Code::InUse, format!("{volume} is attached as {device} already"))
+        .with_hint(format!("run 'sudo torusblk unmount {volume}' first"))
+}
+
+/// The type of the file system; `None` if the device has no signature at all.
+fn file_system(device: &Path) -> Result<Option<String>, Failure> {
+    let mut found = signatures::of(device)?;
+    match found.iter().position(|it| it.usage.as_deref() == Some("filesystem")) {
+        Some(position) => Ok(Some(found.swap_remove(position).kind)),
+        None if found.is_empty() => Ok(None),
+        None => {
+            let why = format!("the volume has no file system of its own, but {}", found[0]);
+            Err(Failure::new(Code::WrongState, why)
+                .with_hint("use it as a disk, with 'sudo torusblk attach'"))
+        }
+    }
+}
+
+/// `volume` is as it was before it was attached. The lack of a signature does not show that it is empty.
+fn format(volume: &Volume, device: &Path) -> Result<(), Failure> {
+    if !is_blank(volume) {
+        let name = &volume.name;
+        let why = format!("volume {name} has no file system, but may have other data");
+        return Err(Failure::new(Code::Unsafe, why).with_hint(format!(
+            "to erase that, run 'sudo systemctl start torusblk@{name}' and 'sudo mkfs.ext4 {}', and repeat the command",
+            device.display()
+        )));
+    }
+    let (user, group) = caller()?.map_or((0, 0), |it| (it.uid.as_raw(), it.gid.as_raw()));
+    let owner = format!("root_owner={user}:{group}");
+    run("mkfs.ext4", [Path::new("-qE"), Path::new(&owner), device]).map(drop)
+}
+
+/// Whether it certainly has no data: none in its head, none in a log after that, and none to come from elsewhere.
+fn is_blank(volume: &Volume) -> bool {
+    volume.head.as_ref().is_none_or(|head| head.used_bytes == 0)
+        && volume.windows.is_empty()
+        && volume.parent.is_none()
+        && volume.feed.is_none()
+        && volume.replay().is_none()
+}
+
+fn mount_at(device: &Path, folder: &Path, options: &str) -> Result<(), Failure> {
+    fs::create_dir_all(folder).map_err(cannot("create", folder))?;
+    run("mount", [Path::new("-o"), Path::new(options), device, folder]).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_has_one_folder_and_a_folder_one_file_system() {
+        let point = r"/srv/my data\1";
+        let table = format!("UUID=1 /home ext4\n/dev/torus/data {} ext4\n", fstab::field(point));
+        let check = |name, folder| is_listed(table.as_bytes(), name, Path::new(folder)).ok();
+        assert_eq!([check("data", point), check("new", "/srv/new")], [Some(true), Some(false)]);
+        assert_eq!(
+            [check("data", "/srv/new"), check("new", "/home"), check("new", point)],
+            [None; 3]
+        );
+    }
+
+    #[test]
+    fn a_folder_has_one_name() {
+        let temporary = tempfile::tempdir().unwrap();
+        let top = temporary.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink(&top, top.join("link")).unwrap();
+        assert_eq!(resolve(&top.join("link/a/b/")).unwrap(), top.join("a/b"));
+        assert!(resolve(&top.join("a\nb")).is_err() && resolve(&top.join("a/../b")).is_err());
+    }
+}
