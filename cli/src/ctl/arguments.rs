@@ -24,7 +24,7 @@ use clap_complete::Shell;
 pub(crate) use cluster::{
     ClusterCommand, HealAfter, MaintenanceArguments, RebuildRate, Setting, Switch,
 };
-pub(crate) use disks::{DiskCommand, Loss, NewDisk};
+pub(crate) use disks::{DiskCommand, HostCommand, Loss, NewDisk, NewHost};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
 pub(crate) use monitoring::{EventsArguments, IostatArguments, VolumeSettings};
 pub(crate) use notify::NotifyCommand;
@@ -116,6 +116,7 @@ impl Command {
                     BackupCommand::Status { .. } | BackupCommand::Store(StoreCommand::List)
                 )
             }
+            Self::Host(command) => matches!(command, HostCommand::List),
             Self::Kubernetes(_) => false,
             Self::Notify(command) => matches!(command, NotifyCommand::List),
             Self::Mirror(command) => matches!(command, MirrorCommand::List { .. }),
@@ -148,7 +149,7 @@ fn no_etcd(_: &str) -> Result<Infallible, &'static str> {
 /// In the order in which people need them.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a cluster of the daemons that are running
+    /// Create a cluster of daemons that were started by hand
     Init(InitArguments),
     /// Show the health of the cluster, and what to do about problems
     Status(StatusArguments),
@@ -180,6 +181,9 @@ pub(crate) enum Command {
     /// Add, drain, remove and list peers, the daemons of the cluster
     #[command(subcommand)]
     Peer(PeerCommand),
+    /// Create a cluster on this host, join or leave one, and list its hosts
+    #[command(subcommand)]
+    Host(HostCommand),
     /// Add, replace, remove and list the disks of this host
     #[command(subcommand)]
     Disk(DiskCommand),

@@ -112,6 +112,7 @@ async fn dispatch(cluster: &Cluster, arguments: &Arguments) -> Result<Option<Rep
         Command::Init(options) => init::run(cluster, options).await,
         Command::Member(command) => member::run(cluster, command).await,
         Command::Peer(command) => peer::run(cluster, command).await,
+        Command::Host(command) => disk::hosts::run(cluster, command).await,
         Command::Disk(command) => disk::run(cluster, command).await,
         Command::Ring(command) => ring::run(cluster, command).await,
         Command::Cluster(command) => cluster::run(cluster, command).await,

@@ -1,14 +1,21 @@
-//! The credentials of the first admin, who creates or restores a cluster.
+//! The credentials of an admin who has none: one who creates or restores a cluster, or who is root on one of its hosts.
 
+use std::ffi::CString;
 use std::path::{Path, PathBuf};
 
-use nix::unistd::{User, gethostname, getuid};
-use torus_client::Failure;
+use nix::unistd::{self, gethostname, getuid, initgroups, setgid, setuid};
 use torus_client::address::Address;
+use torus_client::clock::now_ms;
 use torus_client::cluster::Cluster;
-use torus_client::credentials;
 use torus_client::credentials::request::{self, Answer, Request};
-use torus_dial::newest_authority_at;
+use torus_client::credentials::{self, INTERIM, VALID};
+use torus_client::{Failure, users};
+use torus_dial::{
+    Authority, Credentials, Identity, Name, Role, Security, TlsClient, User, newest_authority_at,
+    secure_process,
+};
+use torus_metadata::{AuthorityId, CredentialsId, IssuedCredentials};
+use uuid::Uuid;
 
 use super::arguments::{Command, MetadataCommand};
 use crate::report::Report;
@@ -64,9 +71,48 @@ pub(super) async fn file_credentials(
     Ok(())
 }
 
+/// Makes lasting credentials with the key of the cluster. Returns their ID and file. Under `sudo` they are for its caller,
+/// and this process is no longer root afterwards.
+pub(super) async fn sign_credentials(
+    cluster: &Cluster,
+    authority: &Authority,
+) -> Result<(Uuid, PathBuf), Failure> {
+    let caller = credentials::caller()?;
+    if let Some(caller) = &caller {
+        // From here on only with the rights of the user who has called `sudo`, whose folder this writes to.
+        initgroups(&CString::new(caller.name.as_str())?, caller.gid)?;
+        setgid(caller.gid)?;
+        setuid(caller.uid)?;
+    }
+    let user = User::new(Name::from_text(&user_name()), Role::Admin);
+    let (id, created_ms) = (Uuid::new_v4(), now_ms());
+    let interim = authority
+        .issue(&Identity::User(CredentialsId::of_key_holder().0, user.clone()), INTERIM)?;
+    secure_process(Security::Tls(TlsClient::for_user(vec![Credentials::from_pem(&interim)?])?));
+    let (_, status) = cluster.administer(cluster.admin.first_status()).await?;
+    let save = |pem: &str| credentials::save_for(caller.as_ref(), &status.cluster.to_string(), pem);
+    let file = save(&interim)?;
+    let pem = authority.issue(&Identity::User(id, user.clone()), VALID)?;
+    let expires_ms = created_ms + VALID.as_secs() * 1000;
+    let (is_revoked, authority) = (false, Some(AuthorityId(authority.fingerprint())));
+    let new = IssuedCredentials { id, user, created_ms, expires_ms, is_revoked, authority };
+    users::add(cluster, new).await.map_err(|failure| {
+        Failure::failed(format!(
+            "new credentials are in {}, but they end in a week, and the cluster does not list or renew them \
+             yet: {}; run the command again when 'torusctl status' shows a leader",
+            file.display(),
+            failure.line()
+        ))
+    })?;
+    Ok((id, save(&pem)?))
+}
+
+pub(super) fn host_name() -> String {
+    gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default()
+}
+
 /// The name of this user in the credentials.
 pub(super) fn user_name() -> String {
-    let user = User::from_uid(getuid()).ok().flatten().map_or("unknown".to_owned(), |it| it.name);
-    let host = gethostname().ok().and_then(|name| name.into_string().ok());
-    format!("{user}-{}", host.unwrap_or_default())
+    let user = unistd::User::from_uid(getuid()).ok().flatten();
+    format!("{}-{}", user.map_or("unknown".to_owned(), |it| it.name), host_name())
 }

@@ -9,6 +9,8 @@ use torus_dial::fingerprint_of;
 use torus_metadata::TokenId;
 use uuid::Uuid;
 
+use crate::address::Address;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct JoinToken {
     /// The fingerprint of the cluster's authority.
@@ -56,9 +58,48 @@ impl FromStr for JoinToken {
     }
 }
 
+/// All that a host needs to join: `TOKEN@HOST:PORT,HOST:PORT`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostTicket {
+    pub token: JoinToken,
+    /// Of daemons of the cluster.
+    pub addresses: Vec<Address>,
+}
+
+impl fmt::Display for HostTicket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let addresses = Vec::from_iter(self.addresses.iter().map(Address::as_str));
+        write!(f, "{}@{}", self.token, addresses.join(","))
+    }
+}
+
+impl FromStr for HostTicket {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = || {
+            let (token, addresses) = text.split_once('@')?;
+            let addresses = addresses.split(',').map(|it| it.parse().ok());
+            Some(Self { token: token.parse().ok()?, addresses: addresses.collect::<Option<_>>()? })
+        };
+        parse()
+            .ok_or("this is not a ticket; copy the whole line that 'torusctl host ticket' prints")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_ticket_has_a_token_and_addresses() {
+        let token = JoinToken::generate(Uuid::from_u128(7));
+        let text = format!("{token}@10.0.0.1:40000,[fd00::2]:40001");
+        assert_eq!(text.parse::<HostTicket>().unwrap().to_string(), text);
+        for part in [&text[..40], &text[1..], &token.to_string(), &format!("{token}@")] {
+            assert!(part.parse::<HostTicket>().is_err(), "{part}");
+        }
+    }
 
     #[test]
     fn tokens_survive_copying() {

@@ -29,6 +29,13 @@ pub struct Tunnel {
     pub is_local: bool,
 }
 
+impl Tunnel {
+    /// The command that opens it, on the host of the browser.
+    pub fn command(&self) -> String {
+        format!("ssh -L {0}:127.0.0.1:{0} {1}", self.port, self.host)
+    }
+}
+
 /// Prefers a daemon whose console this host can open.
 pub async fn link(cluster: &Cluster) -> Result<Link, Failure> {
     let older = |it: Failure| match it.code() {

@@ -43,6 +43,9 @@ const NOT_LISTED: &[(&str, &str)] = &[
     ("torusctl disk list", NEEDS_SYSTEMD),
     ("torusctl disk remove", NEEDS_SYSTEMD),
     ("torusctl disk replace", NEEDS_SYSTEMD),
+    ("torusctl host init", NEEDS_SYSTEMD),
+    ("torusctl host join", NEEDS_SYSTEMD),
+    ("torusctl host leave", NEEDS_SYSTEMD),
     ("torusctl kubernetes claims", "It prints a list of Kubernetes objects."),
     ("torusctl top", "It is interactive and prints no JSON; use `torusctl iostat`."),
     (

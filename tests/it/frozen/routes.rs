@@ -9,6 +9,8 @@ use super::help::ALL;
 /// A command stands for its subcommands too.
 const WITHOUT_ROUTE: &[(&[&str], &str)] = &[
     (&["disk", "recover"], "works on this host's disks"),
+    (&["host init", "host join", "host leave"], "sets up this host"),
+    (&["host list", "host ticket"], "combines the list of peers, and a token"),
     (&["client recover", "credentials recover"], "reads the key in a data directory"),
     (&["metadata"], "saves the metadata to a file, or belongs to its recovery from one"),
     (&["client review", "credentials review"], "belongs to the recovery of the metadata"),

@@ -3,7 +3,7 @@
 /// The headings, and the commands below each.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Volumes", &["volume", "snapshot", "backup", "mirror", "kubernetes"]),
-    ("Cluster", &["init", "peer", "disk", "cluster", "wait", "scrub"]),
+    ("Cluster", &["host", "disk", "cluster", "wait", "scrub"]),
     (
         "Monitoring",
         &[
@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         ],
     ),
     ("Security", &["token", "client", "credentials", "authority", "audit"]),
-    ("Advanced", &["ring", "member", "metadata", "recover"]),
+    ("Advanced", &["init", "peer", "ring", "member", "metadata", "recover"]),
     ("Other", &["completion", "version"]),
 ];
 

@@ -9,6 +9,7 @@ mod devices;
 mod directory;
 mod fstab;
 mod host;
+pub(super) mod hosts;
 mod leave;
 mod list;
 mod plan;
@@ -37,14 +38,14 @@ use crate::system::cannot;
 const LOCKED_DIR: &str = "/etc/torus";
 
 pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Report, Failure> {
-    service::check_installed()?;
+    service::check_installed("disk")?;
     match command {
         DiskCommand::List => list::run(cluster).await,
         DiskCommand::Add { dir, new } => {
             let _lock = lock()?;
             let target = Target::of(dir, new)?;
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
-            Plan::check(&host, &session, target, new, None).await?.carry_out().await
+            Plan::check(&host, Some(&session), target, new, None).await?.carry_out(&session).await
         }
         DiskCommand::Replace { old, dir, new, loss, dry_run } => {
             let _lock = lock()?;
@@ -54,12 +55,16 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
             let target = target.unwrap_or_else(|| Target::Directory(old.dir.clone()));
             let replaced = Some((old, *loss));
             let check = async |it: &Cluster| {
-                Plan::check(&host, &session.with(it), target.clone(), new, replaced).await.map(drop)
+                let session = session.with(it);
+                Plan::check(&host, Some(&session), target.clone(), new, replaced).await.map(drop)
             };
             match dry_run.check(&session.cluster, check).await? {
                 Some(report) => Ok(report),
                 None => {
-                    Plan::check(&host, &session, target, new, replaced).await?.carry_out().await
+                    Plan::check(&host, Some(&session), target, new, replaced)
+                        .await?
+                        .carry_out(&session)
+                        .await
                 }
             }
         }
@@ -95,7 +100,7 @@ fn lock() -> Result<File, Failure> {
     match dir.try_lock() {
         Ok(()) => Ok(dir),
         Err(TryLockError::WouldBlock) => {
-            Err(Failure::new(Code::InUse, "another 'torusctl disk' is running on this host")
+            Err(Failure::new(Code::InUse, "another 'torusctl disk' or 'torusctl host' is running")
                 .with_hint("wait until it has finished"))
         }
         Err(TryLockError::Error(error)) => Err(cannot("lock", Path::new(LOCKED_DIR))(error)),

@@ -8,7 +8,7 @@ use torus_client::clock::{span, utc};
 use torus_client::cluster::Cluster;
 use torus_client::records::users::{CredentialsRecord, UserResult};
 use torus_client::text::count;
-use torus_client::users::console::{self, Link, Tunnel};
+use torus_client::users::console::{self, Link};
 use torus_client::users::{NewCredentials, ledger, password};
 use torus_client::{Failure, users};
 use torus_host::output;
@@ -20,9 +20,9 @@ use crate::report::{Report, cell, table};
 pub(super) async fn console(cluster: &Cluster) -> Result<Report, Failure> {
     let Link { url, tunnel } = console::link(cluster).await?;
     let mut step = format!("open it within {}; it works once.", span(console::VALID_MS));
-    if let Some(Tunnel { host, port, is_local }) = tunnel {
-        let ssh = format!("'ssh -L {port}:127.0.0.1:{port} {host}'");
-        match is_local {
+    if let Some(tunnel) = tunnel {
+        let ssh = format!("'{}'", tunnel.command());
+        match tunnel.is_local {
             true => step += &format!(" If your browser is on another host, run {ssh} there first."),
             false => output::print_error(&format!(
                 "this console serves only its own host: run {ssh} before you open the link\n"

@@ -286,6 +286,8 @@ fn users_and_recovery(answers: &Answers) {
     );
     let token = site.record("token create");
     site.record("token list");
+    site.record("host ticket");
+    site.record("host list");
     site.record(&format!("token revoke {}", token["id"].as_str().unwrap()));
 
     site.cluster.stop(0);

@@ -67,13 +67,16 @@ pub(super) async fn connect(
     addresses.sort();
     addresses.dedup();
     let keys = match token_file {
-        Some(file) => vec![redeem(file, &addresses).await?],
+        Some(file) => {
+            let keys = redeem(token_in(file)?, &addresses, "name one with -C HOST:PORT").await?;
+            vec![keys]
+        }
         None => host.disks.iter().filter_map(|disk| disk.keys.clone()).collect(),
     };
     if host.config.is_insecure() {
         secure_process(Security::Plain);
     } else if !keys.is_empty() {
-        secure_process(Security::Tls(admin_client(&keys)?));
+        use_keys(&keys)?;
     }
     let cluster = Cluster::new(&addresses);
     match cluster.reach().await {
@@ -89,6 +92,12 @@ pub(in crate::ctl::commands) fn use_keys_in(dir: &Path) -> Result<(), Failure> {
         Some(keys) => Security::Tls(admin_client(&[keys])?),
         None => Security::Plain,
     });
+    Ok(())
+}
+
+/// Secures the connections of this process with the keys of a cluster.
+pub(super) fn use_keys(keys: &[String]) -> Result<(), Failure> {
+    secure_process(Security::Tls(admin_client(keys)?));
     Ok(())
 }
 
@@ -117,10 +126,17 @@ fn admin_client(keys: &[String]) -> Result<TlsClient, Failure> {
     Ok(TlsClient::for_user(credentials)?)
 }
 
-/// Exchanges a token for the keys of the cluster, as a daemon does that joins.
-async fn redeem(file: &Path, addresses: &[Address]) -> Result<String, Failure> {
+fn token_in(file: &Path) -> Result<JoinToken, Failure> {
     let token = secret_file::read(file).map_err(cannot("read", file))?.parse::<JoinToken>();
-    let token = token.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+    token.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
+}
+
+/// Exchanges a token for the keys of the cluster, as a daemon does that joins. `advice` is for when none answers.
+pub(super) async fn redeem(
+    token: JoinToken,
+    addresses: &[Address],
+    advice: &str,
+) -> Result<String, Failure> {
     let join = Request::Join { secret: token.secret };
     let mut reasons = Vec::new();
     for address in addresses {
@@ -140,5 +156,5 @@ async fn redeem(file: &Path, addresses: &[Address]) -> Result<String, Failure> {
         Code::Unavailable,
         format!("no daemon of the token's cluster answers ({})", reasons.join(", ")),
     )
-    .with_hint("name one with -C HOST:PORT"))
+    .with_hint(advice))
 }

@@ -10,8 +10,6 @@ use torus_blockstore::DiskClass;
 use torus_client::address::Address;
 use torus_client::cluster::wait_for;
 use torus_client::metadata::Metadata;
-use torus_client::peer_name::PeerName;
-use torus_client::peers::add;
 use torus_client::peers::probe::statuses;
 use torus_client::size::StoreSize;
 use torus_client::{Code, Failure};
@@ -53,7 +51,8 @@ pub(super) struct DataDir {
 /// The daemon of a new disk.
 pub(super) struct NewDaemon<'a> {
     host: &'a Host,
-    session: &'a Session,
+    /// `None`: it is the first daemon of a new cluster.
+    session: Option<&'a Session>,
     pub(super) dir: PathBuf,
     step: Step,
     pub(super) service: Service,
@@ -68,7 +67,7 @@ impl<'a> NewDaemon<'a> {
     /// Checks everything, and changes nothing. The daemon takes over the service of `failed`.
     pub(super) async fn new(
         host: &'a Host,
-        session: &'a Session,
+        session: Option<&'a Session>,
         data_dir: &DataDir,
         new: &NewDisk,
         failed: Option<&Disk>,
@@ -79,10 +78,11 @@ impl<'a> NewDaemon<'a> {
             host.disks.iter().filter(is_other).partition(|disk| disk.dir == *dir);
         let existing = same.first().copied();
         let peer = existing.and_then(|disk| disk.peer.as_ref());
-        let has_peer = peer.is_some_and(|peer| is_member(&session.metadata, peer));
+        let metadata = session.map(|session| &session.metadata);
+        let has_peer = metadata.zip(peer).is_some_and(|(all, peer)| is_member(all, peer));
         let refuse = |reason| Failure::failed(format!("{} {reason}", dir.display()));
         if let Some(identity) = identity.filter(|_| !has_peer) {
-            let tenant = Roster::of(host, Some(&session.metadata)).tenant(identity, Some(dir));
+            let tenant = Roster::of(host, metadata).tenant(identity, Some(dir));
             if !tenant.has_left() {
                 let why = format!("{} has {tenant}", dir.display());
                 let hint = tenant.advice("empty the directory");
@@ -90,7 +90,10 @@ impl<'a> NewDaemon<'a> {
             }
         }
         let step = step(has_peer, content).map_err(refuse)?;
-        let keys = session.keys().await?;
+        let keys = match session {
+            Some(session) => session.keys().await?,
+            None => None,
+        };
         if step == Step::Create {
             let root = Mount::of(Path::new("/"))?;
             check_place(dir, mount.as_ref(), &root, &others, new.shared).map_err(refuse)?;
@@ -101,7 +104,7 @@ impl<'a> NewDaemon<'a> {
         }
         let (service, ports) = match existing.or(failed) {
             Some(disk) => (disk.service, disk.config.ports()),
-            None => free_service(host, &session.metadata)?,
+            None => free_service(host, metadata)?,
         };
         let address = match existing.filter(|_| has_peer).and_then(Disk::address) {
             Some(address) => address,
@@ -116,7 +119,7 @@ impl<'a> NewDaemon<'a> {
         self.step == Step::Create
     }
 
-    /// Starts the daemon, and waits until it is a peer with an open store.
+    /// Starts the daemon. If there is a cluster, waits until it is a peer with an open store.
     pub(super) async fn start(&self) -> Result<(), Failure> {
         if self.step == Step::Create {
             self.create()?;
@@ -129,8 +132,9 @@ impl<'a> NewDaemon<'a> {
             }
             return Err(failure);
         }
+        let Some(session) = self.session else { return Ok(()) };
         let joined = wait_for(JOIN_TIMEOUT, async || {
-            let mut metadata = Metadata::without_volumes(&self.session.cluster).await?;
+            let mut metadata = Metadata::without_volumes(&session.cluster).await?;
             metadata.peers.retain(|peer| peer.address == self.address.as_str());
             Ok(statuses(&metadata).await.into_values().find_map(Result::ok))
         });
@@ -149,7 +153,7 @@ impl<'a> NewDaemon<'a> {
 
     fn create(&self) -> Result<(), Failure> {
         let Self { ref dir, size, ports, ref address, .. } = *self;
-        let mut join = self.session.cluster.addresses.clone();
+        let mut join = self.session.map(|it| it.cluster.addresses.clone()).unwrap_or_default();
         join.retain(|member| member != address);
         let settings =
             Settings { dir, size, class: self.class.as_ref(), address, ports, join: &join };
@@ -165,18 +169,12 @@ impl<'a> NewDaemon<'a> {
         self.service.configure(&config, &mount.point, &drives)
     }
 
-    pub(super) async fn add_peer(&self) -> Result<(), Failure> {
-        add::named(&self.session.cluster, &[PeerName::Address(self.address.clone())])
-            .await
-            .map(drop)
-    }
-
     /// Describes the new disk, and what is left to do for the administrator.
-    pub(super) async fn report(&self) -> Result<DiskChange, Failure> {
+    pub(super) async fn report(&self, session: &Session) -> Result<DiskChange, Failure> {
         let Self { service, address, ports, .. } = self;
         let mount = Mount::of(&self.dir)?;
         let mut host = Host::read().await?;
-        host.find_peers(&Metadata::without_volumes(&self.session.cluster).await?)?;
+        host.find_peers(&Metadata::without_volumes(&session.cluster).await?)?;
         let disk = host.find(&self.dir)?;
         let peer = disk.peer.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
         let mut text =
@@ -279,11 +277,12 @@ fn check_existing(
 }
 
 /// Prefers `torusd.service`, as clients and other hosts look for its port.
-fn free_service(host: &Host, metadata: &Metadata) -> Result<(Service, Ports), Failure> {
+fn free_service(host: &Host, metadata: Option<&Metadata>) -> Result<(Service, Ports), Failure> {
     let mut taken: Vec<u16> =
         host.disks.iter().flat_map(|disk| disk.config.ports().all()).collect();
     // A peer that was started by hand may be down.
-    for daemon in metadata.daemons().iter().filter(|daemon| is_member(metadata, daemon)) {
+    let members = |all| Metadata::daemons(all).into_iter().filter(move |it| is_member(all, it));
+    for daemon in metadata.into_iter().flat_map(members) {
         if let Some(Ok(address)) = daemon.address.as_deref().map(str::parse::<Address>)
             && address == host.address_at(address.port())?
         {

@@ -61,6 +61,11 @@ pub(super) fn resolve(dir: &Path) -> Result<PathBuf, Failure> {
     Ok(resolved)
 }
 
+/// The directory, or its parent if it is yet to be created.
+pub(super) fn nearest(dir: &Path) -> &Path {
+    if dir.exists() { dir } else { dir.parent().unwrap_or(dir) }
+}
+
 pub(super) fn content(dir: &Path) -> Result<Content, Failure> {
     let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().display().to_string());
     match fs::read_dir(dir).and_then(|entries| entries.map(name).collect::<io::Result<Vec<_>>>()) {

@@ -86,13 +86,28 @@ impl Host {
         }
         follow_identities(&mut self.disks, metadata);
         self.disks.iter_mut().for_each(|disk| disk.find_drives(&self.devices));
-        let is_member = self.disks[0].peer.as_ref().is_some_and(|peer| is_member(metadata, peer));
-        let first = Service::First;
-        let is_stopped = || first.state().map(|state| state == "inactive" || state == "failed");
-        if !is_member && !first.is_enabled()? && is_stopped()? {
-            self.disks.remove(0);
+        if !self.disks[0].peer.as_ref().is_some_and(|peer| is_member(metadata, peer)) {
+            self.leave_out_unused()?;
         }
         Ok(())
+    }
+
+    /// Leaves out `torusd.service` if it is not in use. Its configuration file always exists.
+    pub(super) fn leave_out_unused(&mut self) -> Result<(), Failure> {
+        if !Service::First.is_in_use()? {
+            self.disks.retain(|disk| disk.service != Service::First);
+        }
+        Ok(())
+    }
+
+    /// The keys of the cluster that a service of this host belongs to.
+    pub(super) fn keys_in_use(&self) -> Result<Option<&str>, Failure> {
+        for disk in &self.disks {
+            if disk.keys.is_some() && disk.service.is_in_use()? {
+                return Ok(disk.keys.as_deref());
+            }
+        }
+        Ok(None)
     }
 
     /// Fails if a disk is in the place of another. A change would stop the wrong service, or reuse a port that is taken.

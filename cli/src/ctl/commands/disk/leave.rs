@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use futures::future::try_join_all;
 use torus_client::metadata::{Daemon, Metadata};
 use torus_client::peer_name::PeerName;
 use torus_client::peers::leave::{self, Force, Successor};
@@ -31,6 +32,42 @@ pub(super) async fn remove(
     to_do.extend(unmount(disk, is_up)?);
     to_do.extend(remove_service(host, disk)?);
     Ok(report(disk, None, to_do, DiskChange::default()))
+}
+
+/// Removes all disks of this host. Their blocks move only once. Returns what is left to do.
+pub(super) async fn remove_all(
+    host: &Host,
+    session: &Session,
+    loss: Loss,
+) -> Result<Vec<String>, Failure> {
+    let (names, are_up) = probe_all(host, session, loss).await?;
+    if !names.is_empty() {
+        leave::remove(&session.cluster, &names, loss.into(), &Progress::idle()).await?;
+    }
+    let mut to_do = Vec::new();
+    for (disk, is_up) in host.disks.iter().zip(are_up) {
+        to_do.extend(check_forgotten(session, disk, is_up).await?);
+        to_do.extend(unmount(disk, is_up)?);
+        disk.service.remove()?;
+    }
+    Ok(to_do)
+}
+
+/// Fails if [`remove_all`] would be refused now. It changes nothing.
+pub(super) async fn check_all(host: &Host, session: &Session, loss: Loss) -> Result<(), Failure> {
+    let (names, _) = probe_all(host, session, loss).await?;
+    leave::check_removal(&session.cluster, &names, loss.into()).await
+}
+
+/// The peers of this host, and for each disk whether it is up.
+async fn probe_all(
+    host: &Host,
+    session: &Session,
+    loss: Loss,
+) -> Result<(Vec<PeerName>, Vec<bool>), Failure> {
+    let names = host.disks.iter().filter_map(|disk| disk.peer.as_ref()).map(name_of);
+    let are_up = try_join_all(host.disks.iter().map(|disk| is_up(session, disk, loss))).await?;
+    Ok((names.collect::<Result<_, _>>()?, are_up))
 }
 
 /// Fails if [`remove`] would be refused now. It changes nothing.

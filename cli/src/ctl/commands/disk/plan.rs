@@ -1,7 +1,7 @@
 //! `torusctl disk add` and `replace`: a plan is checked as a whole, and only then carried out.
 //!
 //! [`Plan::check`] changes nothing, and it is the only way to get a plan. The code that formats is private to this module, and
-//! only [`Plan::carry_out`] runs it. So a command that is refused has erased nothing.
+//! only a plan runs it. So a command that is refused has erased nothing.
 
 mod format;
 mod place;
@@ -9,6 +9,8 @@ mod place;
 use torus_blockstore::DiskClass;
 use torus_client::Failure;
 use torus_client::metadata::Daemon;
+use torus_client::peer_name::PeerName;
+use torus_client::peers::add;
 use torus_client::peers::leave::Successor;
 
 use self::place::Place;
@@ -24,9 +26,10 @@ use crate::report::Report;
 /// A change that the host, the cluster and the user have agreed to.
 pub(super) struct Plan<'a> {
     host: &'a Host,
-    session: &'a Session,
+    /// `None`: its daemon is the first of a new cluster.
+    session: Option<&'a Session>,
     place: Place,
-    daemon: NewDaemon<'a>,
+    pub(super) daemon: NewDaemon<'a>,
     old: Option<OldDisk<'a>>,
 }
 
@@ -34,19 +37,19 @@ impl<'a> Plan<'a> {
     /// Checks the place, the daemon, its size and the departure of the old disk. Asks the user last.
     pub(super) async fn check(
         host: &'a Host,
-        session: &'a Session,
+        session: Option<&'a Session>,
         target: Target,
         new: &NewDisk,
         replaced: Option<(&'a Disk, Loss)>,
     ) -> Result<Self, Failure> {
-        let old = match replaced {
-            Some((disk, loss)) => Some(OldDisk::probe(host, session, disk, loss).await?),
+        let old = match session.zip(replaced) {
+            Some((session, (disk, loss))) => Some(OldDisk::probe(host, session, disk, loss).await?),
             None => None,
         };
         let failed = old.filter(OldDisk::has_failed).map(|old| old.disk);
         // A failed peer leaves before anything is erased, so its own device can be used anew.
         let leaving = failed.and_then(|disk| disk.peer.as_ref()).and_then(Daemon::peer);
-        let roster = Roster::of(host, Some(&session.metadata)).without(leaving);
+        let roster = Roster::of(host, session.map(|it| &it.metadata)).without(leaving);
         let place = Place::check(target, roster, new)?;
         let dir = place.data_dir()?;
         if let Some(old) = old {
@@ -69,16 +72,17 @@ impl<'a> Plan<'a> {
         Ok(Self { host, session, place, daemon, old })
     }
 
-    pub(super) async fn carry_out(self) -> Result<Report, Failure> {
+    pub(super) async fn carry_out(self, session: &Session) -> Result<Report, Failure> {
         let Self { daemon, .. } = &self;
         let join = async {
             self.start().await?;
-            daemon.add_peer().await
+            let name = PeerName::Address(daemon.address.clone());
+            add::named(&session.cluster, &[name]).await
         };
         let (old, to_do) = match self.old {
             None => {
                 join.await?;
-                return Ok(daemon.report().await?.into());
+                return Ok(daemon.report(session).await?.into());
             }
             // The old peer leaves first, so that the new one can have its address: firewalls, clients and monitoring need
             // no change.
@@ -94,11 +98,11 @@ impl<'a> Plan<'a> {
                 (old, old.hand_over(daemon).await?)
             }
         };
-        Ok(leave::report(old.disk, Some(&daemon.dir), to_do, daemon.report().await?))
+        Ok(leave::report(old.disk, Some(&daemon.dir), to_do, daemon.report(session).await?))
     }
 
     /// Makes the data directory, and starts the daemon in it.
-    async fn start(&self) -> Result<(), Failure> {
+    pub(super) async fn start(&self) -> Result<(), Failure> {
         self.place.prepare(self.host, self.session).await?;
         let Err(failure) = self.daemon.start().await else { return Ok(()) };
         Err(match self.place.undo().await {

@@ -1,4 +1,4 @@
-//! The results of `torusctl disk`, as programs get them.
+//! The results of `torusctl disk` and `host`, as programs get them.
 
 use serde::{Deserialize, Serialize};
 use torus_client::status::peers::DiskFaults;
@@ -82,10 +82,32 @@ pub(super) struct DiskChange {
 
 impl From<DiskChange> for crate::report::Report {
     fn from(change: DiskChange) -> Self {
-        let tasks = change.to_do.iter();
-        Self::new(
-            tasks.fold(change.text.clone(), |text, task| format!("{text}To do: {task}\n")),
-            change,
-        )
+        Self::new(change.text.clone() + &tasks(&change.to_do), change)
     }
+}
+
+/// The result of `host init` and `host join`.
+#[derive(Debug, Serialize)]
+pub(super) struct HostAdded {
+    pub(super) host: String,
+    pub(super) added: Option<DiskRecord>,
+    pub(super) hosts: usize,
+    pub(super) replication: u32,
+    /// The file with those of the user.
+    pub(super) credentials: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) ticket: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) console: Option<String>,
+    pub(super) to_do: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct HostLeft {
+    pub(super) removed: Vec<DiskRecord>,
+    pub(super) to_do: Vec<String>,
+}
+
+pub(super) fn tasks(to_do: &[String]) -> String {
+    to_do.iter().map(|task| format!("To do: {task}\n")).collect()
 }

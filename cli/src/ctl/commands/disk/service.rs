@@ -8,7 +8,7 @@ use torus_client::Failure;
 use torus_client::local_daemons;
 
 use super::records::Drive;
-use crate::system::{cannot, delete, lack_of, output, run, write};
+use crate::system::{cannot, delete, lack_of, last_error, output, run, write};
 
 /// The key of a drop-in that records the drives, because a failed drive cannot report its model and serial number. systemd
 /// ignores keys that begin with `X-` (systemd.unit(5)).
@@ -23,10 +23,10 @@ pub(super) enum Service {
 }
 
 /// Fails on a host that cannot run the services.
-pub(super) fn check_installed() -> Result<(), Failure> {
+pub(super) fn check_installed(command: &str) -> Result<(), Failure> {
     let Some(missing) = lack_of("torusd@.service") else { return Ok(()) };
     Err(Failure::failed(format!(
-        "'torusctl disk' manages systemd services, and {missing}; start one torusd for each disk, and add it \
+        "'torusctl {command}' manages systemd services, and {missing}; start one torusd for each disk, and add it \
          with 'torusctl peer add'"
     )))
 }
@@ -47,6 +47,11 @@ impl Service {
 
     pub(super) fn is_enabled(self) -> Result<bool, Failure> {
         Ok(output("systemctl", ["is-enabled", &self.to_string()])?.status.success())
+    }
+
+    /// Whether it runs, or will at the next boot.
+    pub(super) fn is_in_use(self) -> Result<bool, Failure> {
+        Ok(self.is_enabled()? || !matches!(&*self.state()?, "inactive" | "failed"))
     }
 
     /// Writes the files of the service, whose data directory is in the file system at `mount_point`, on these drives.
@@ -75,7 +80,7 @@ impl Service {
         run("systemctl", ["daemon-reload"])?;
         self.systemctl("enable")?;
         self.systemctl("start").map_err(|failure| {
-            let reason = self.last_log_line().unwrap_or_else(|| failure.line());
+            let reason = last_error(&self.to_string()).unwrap_or_else(|| failure.line());
             Failure::failed(format!("{self} did not start: {reason}"))
         })
     }
@@ -97,14 +102,6 @@ impl Service {
 
     fn systemctl(self, verb: &str) -> Result<(), Failure> {
         run("systemctl", [verb, &self.to_string()]).map(drop)
-    }
-
-    /// The error that a daemon printed when it ended.
-    fn last_log_line(self) -> Option<String> {
-        let unit = format!("_SYSTEMD_UNIT={self}");
-        run("journalctl", ["--sync"]).ok()?;
-        let log = run("journalctl", [&unit, "--since=-10s", "--output=cat", "--quiet"]).ok()?;
-        log.lines().rev().find_map(|line| line.strip_prefix("error: ")).map(str::to_owned)
     }
 
     fn drop_in_file(self) -> PathBuf {

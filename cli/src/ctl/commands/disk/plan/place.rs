@@ -14,7 +14,7 @@ use crate::ctl::arguments::NewDisk;
 use crate::ctl::commands::disk::access::Session;
 use crate::ctl::commands::disk::add::DataDir;
 use crate::ctl::commands::disk::devices::{self, Device};
-use crate::ctl::commands::disk::directory::{self, Content, Mount};
+use crate::ctl::commands::disk::directory::{self, Content, Mount, nearest};
 use crate::ctl::commands::disk::fstab;
 use crate::ctl::commands::disk::host::Host;
 use crate::ctl::commands::disk::survey::{Formatted, Survey};
@@ -126,7 +126,11 @@ impl Place {
     }
 
     /// Makes it the data directory that [`data_dir`](Self::data_dir) has described.
-    pub(super) async fn prepare(&self, host: &Host, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn prepare(
+        &self,
+        host: &Host,
+        session: Option<&Session>,
+    ) -> Result<(), Failure> {
         match self {
             Self::Directory(_) => Ok(()),
             Self::Unmounted { device, point, .. } => {
@@ -141,8 +145,11 @@ impl Place {
                 Err(Failure::new(Code::Conflict, why).with_hint("repeat the command"))
             }
             Self::Unformatted(format) => {
-                let metadata = Metadata::without_volumes(&session.cluster).await?;
-                format.run(&Survey::take(Roster::of(host, Some(&metadata)))?)
+                let metadata = match session {
+                    Some(session) => Some(Metadata::without_volumes(&session.cluster).await?),
+                    None => None,
+                };
+                format.run(&Survey::take(Roster::of(host, metadata.as_ref()))?)
             }
         }
     }
@@ -154,9 +161,4 @@ impl Place {
             Self::Directory(_) | Self::Unmounted { .. } => Ok(()),
         }
     }
-}
-
-/// The directory, or its parent if it is yet to be created.
-fn nearest(dir: &Path) -> &Path {
-    if dir.exists() { dir } else { dir.parent().unwrap_or(dir) }
 }
