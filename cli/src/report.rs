@@ -1,11 +1,12 @@
 //! The result of a command, as text and as JSON.
 
+mod colour;
+mod table;
+
 use std::fmt::Display;
 use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
-use std::sync::OnceLock;
 
-use comfy_table::{CellAlignment, ColumnConstraint, Table, Width, presets};
 use serde::Serialize;
 use serde_json::Value;
 use torus_client::Failure;
@@ -14,10 +15,8 @@ use torus_client::status::problems::Severity;
 use torus_client::volumes::warning::{Warning, WarningsRecord};
 use torus_host::output;
 
-/// The width of the terminal that tables must fit. Scripts get one line for each row.
-pub(crate) static COLUMNS: OnceLock<u16> = OnceLock::new();
-/// A narrower last column is not wrapped.
-const WRAPPED_MIN: u16 = 16;
+pub(crate) use self::colour::Tone;
+pub(crate) use self::table::{COLUMNS, table};
 
 #[derive(Debug)]
 pub(crate) struct Report {
@@ -110,53 +109,13 @@ impl Report {
         if self.aside {
             output::print_error(&text);
         } else {
-            output::print(&text)?;
+            colour::print(&text)?;
         }
         for warning in self.warnings.iter().filter(|_| !json) {
             output::print_error(&format!("Warning: {warning}\n"));
         }
         self.failure.map_or(Ok(ExitCode::from(self.exit_code)), Err)
     }
-}
-
-/// Aligns rows under a heading; columns whose heading begins with `>` are numbers.
-pub(crate) fn table(heading: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    fitted(heading, &rows.into_iter().collect::<Vec<_>>(), COLUMNS.get().copied())
-}
-
-/// A table that is wider than `columns` wraps its last column, or becomes a paragraph for each row.
-fn fitted(heading: &[&str], rows: &[Vec<String>], columns: Option<u16>) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(heading.iter().map(|h| h.trim_matches('>')));
-    table.add_rows(rows);
-    for (column, heading) in table.column_iter_mut().zip(heading) {
-        column.set_padding((0, 2));
-        if heading.starts_with('>') {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
-    if let (Some(columns), Some((last, others))) =
-        (columns, table.column_max_content_widths().split_last())
-    {
-        let room = others
-            .iter()
-            .fold(columns, |room, width| room.saturating_sub(*width).saturating_sub(2));
-        if room < WRAPPED_MIN.min(*last) && !rows.is_empty() {
-            return rows.iter().map(|row| paragraph(heading, row)).collect::<Vec<_>>().join("\n");
-        }
-        if let Some(column) = table.column_mut(others.len()).filter(|_| room < *last) {
-            column.set_constraint(ColumnConstraint::Absolute(Width::Fixed(room + 2)));
-        }
-    }
-    let lines: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
-    lines.join("\n") + "\n"
-}
-
-fn paragraph(heading: &[&str], row: &[String]) -> String {
-    let names = heading.iter().map(|name| name.trim_matches('>'));
-    let width = names.clone().map(str::len).max().unwrap_or(0);
-    let cells = names.zip(row).filter(|(_, cell)| !cell.is_empty());
-    cells.map(|(name, cell)| format!("{name:width$}  {cell}\n")).collect()
 }
 
 /// Sentences, each on a line of its own.
@@ -167,35 +126,4 @@ pub(crate) fn lines(sentences: &[String]) -> String {
 /// The cell of a table for a value that may be missing.
 pub(crate) fn cell(value: Option<impl Display>, missing: &str) -> String {
     value.map_or_else(|| missing.to_owned(), |value| value.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use expect_test::expect;
-
-    use super::*;
-
-    #[test]
-    fn tables_fit_the_terminal() {
-        let rows = [vec!["admin/ann".to_owned(), "create volume disk of 1 GiB".to_owned()]];
-        let at = |columns| fitted(&["USER", "CHANGE"], &rows, columns);
-        assert_eq!(at(Some(38)), at(None));
-        assert_eq!(
-            at(Some(30)),
-            "USER       CHANGE\nadmin/ann  create volume disk\n           of 1 GiB\n"
-        );
-        assert_eq!(at(Some(20)), "USER    admin/ann\nCHANGE  create volume disk of 1 GiB\n");
-    }
-
-    #[test]
-    fn columns_are_as_wide_as_their_content() {
-        let rows = [["a", "10", ""], ["long name", "5", "x"]];
-        let rows = rows.map(|row| row.map(str::to_owned).to_vec());
-        expect![[r#"
-            NAME       SIZE  NOTE
-            a            10
-            long name     5  x
-        "#]]
-        .assert_eq(&table(&["NAME", ">SIZE", "NOTE"], rows));
-    }
 }

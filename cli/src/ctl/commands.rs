@@ -39,7 +39,7 @@ use torus_host::output;
 
 use super::arguments::{Arguments, BackupCommand, Command, KubernetesCommand, StatusArguments};
 use super::first_admin;
-use crate::report::{COLUMNS, Report};
+use crate::report::{COLUMNS, Report, Tone};
 
 /// Runs one command and prints its result.
 pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
@@ -49,6 +49,7 @@ pub fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     if let Some((width, _)) = terminal_size::terminal_size_of(std::io::stdout()) {
         COLUMNS.get_or_init(|| width.0);
     }
+    Tone::detect();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().thread_name("torusctl").enable_all().build()?;
     let report = runtime.block_on(execute(&arguments));

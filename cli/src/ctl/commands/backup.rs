@@ -161,7 +161,7 @@ fn list(answer: &Answer) -> Report {
     let text = match answer.backups.is_empty() {
         true => "There are no backups; 'torusctl backup create VOLUME' makes one.\n".to_owned(),
         false => table(
-            &["BACKUP", ">SIZE", ">SENT", "MADE BY", "ORIGIN"],
+            &["BACKUP", ">SIZE", ">SENT", "?MADE BY", "?ORIGIN"],
             answer.backups.iter().map(row),
         ),
     };

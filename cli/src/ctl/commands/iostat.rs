@@ -78,8 +78,8 @@ fn rates(loads: &[Load<'_>]) -> String {
         it.row(iops.into_iter().chain(bytes).chain(latency).chain(waits))
     };
     let heading = [
-        "VOLUME", ">R/S", ">W/S", ">READ/S", ">WRITE/S", ">R_MS", ">W_MS", ">F_MS", ">QUEUE",
-        ">HELD",
+        "VOLUME", ">R/S", ">W/S", ">READ/S", ">WRITE/S", ">R_MS", ">W_MS", ">F_MS", "?>QUEUE",
+        "?>HELD",
     ];
     table(&heading, loads.iter().map(row))
 }

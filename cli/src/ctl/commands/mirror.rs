@@ -120,7 +120,7 @@ async fn list(cluster: &Cluster, names: &[String]) -> Result<Report, Failure> {
         true if !names.is_empty() => "No mirror matches.\n".to_owned(),
         true => "There are no mirrors; see 'torusctl mirror --help'.\n".to_owned(),
         false => table(
-            &["NAME", "ROLE", "STORE", "EVERY", "COPY OF", "AGE", "VOLUMES"],
+            &["NAME", "ROLE", "STORE", "?EVERY", "?COPY OF", "AGE", "VOLUMES"],
             mirrors.iter().map(row),
         ),
     };

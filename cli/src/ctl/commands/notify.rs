@@ -78,7 +78,7 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
     let text = match receivers.is_empty() {
         true => "Nobody is told of problems; see 'torusctl notify --help'.\n".to_owned(),
         false => table(
-            &["NAME", "CHANNEL", "AFTER", "LAST DELIVERED", "ERROR"],
+            &["NAME", "CHANNEL", "?AFTER", "?LAST DELIVERED", "ERROR"],
             receivers.iter().map(row),
         ),
     };

@@ -94,7 +94,7 @@ fn describe(metadata: &Metadata) -> String {
         ring.version,
         ring.replication,
         ring.members.len(),
-        table(&[">ID", "ADDRESS", "UUID", ">WEIGHT", "ZONE"], ring.members.iter().map(row)),
+        table(&[">ID", "ADDRESS", "?UUID", ">WEIGHT", "ZONE"], ring.members.iter().map(row)),
     )
 }
 

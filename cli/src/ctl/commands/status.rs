@@ -16,7 +16,7 @@ use torus_metadata::VolumeState;
 
 use crate::ctl::tables;
 use crate::ctl::tables::peers::Columns;
-use crate::report::{Report, cell, table};
+use crate::report::{Report, Tone, cell, table};
 
 pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
     Ok(report(&Overview::read(cluster).await?))
@@ -29,7 +29,7 @@ pub(super) async fn check(cluster: &Cluster) -> Report {
         Err(failure) => vec![ProblemCode::Unreachable.problem(failure.line())],
     };
     let severity = Severity::of(&problems);
-    let mut text = format!("{}\n", severity.health());
+    let mut text = format!("{}\n", Tone::from(severity).paint(severity.health()));
     text.extend(problems.iter().map(|problem| format!("- {}\n", problem.message)));
     Report { exit_code: severity as u8, ..Report::new(text, health(&problems)) }
 }
@@ -53,7 +53,8 @@ fn report(overview: &Overview) -> Report {
         Severity::Critical => "is unavailable: see below what to do",
     };
     let volumes = if verdicts.is_empty() { String::new() } else { summary(&verdicts) + ".\n" };
-    let mut text = format!("{volumes}The cluster {cluster}.\n\n");
+    let mut text =
+        volumes + &Tone::from(severity).paint(format!("The cluster {cluster}.")) + "\n\n";
     let quorum = overview.quorum();
     if let Some(store) = &overview.store {
         let hosts = Hosts::of(&store.metadata);

@@ -52,7 +52,7 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
     });
     let text = match tokens.is_empty() {
         true => "There are no tokens. Create one with 'torusctl token create'.\n".to_owned(),
-        false => table(&["ID", ">USES LEFT", "EXPIRES", "LAST USED"], rows),
+        false => table(&["ID", ">USES LEFT", "EXPIRES", "?LAST USED"], rows),
     };
     Ok(Report::new(text, UserResult::Tokens { tokens }))
 }

@@ -129,7 +129,7 @@ fn table_of(credentials: &[CredentialsRecord]) -> String {
             used,
         ]
     });
-    table(&["ID", "USER", "VOLUMES", "CREATED", "EXPIRES", "LAST USED"], rows)
+    table(&["?ID", "USER", "VOLUMES", "?CREATED", "EXPIRES", "?LAST USED"], rows)
 }
 
 async fn logins(cluster: &Cluster, name: Option<&str>) -> Result<Report, Failure> {
@@ -145,7 +145,7 @@ async fn logins(cluster: &Cluster, name: Option<&str>) -> Result<Report, Failure
             used,
         ]
     });
-    let text = table(&["ID", "KIND", "USER", "CREATED", "EXPIRES", "LAST USED"], rows);
+    let text = table(&["ID", "KIND", "USER", "?CREATED", "?EXPIRES", "?LAST USED"], rows);
     Ok(Report::new(text, UserResult::Logins { logins }))
 }
 

@@ -31,8 +31,8 @@ pub(crate) fn list<'a>(
         row.push(schedule(it));
         row
     };
-    let mut heading = vec!["VOLUME", "STORE", "LAST GOOD", "AGE", "VERIFIED"];
-    heading.extend(has_locks.then_some("LOCKED UNTIL").into_iter().chain(["SCHEDULE"]));
+    let mut heading = vec!["VOLUME", "STORE", "?LAST GOOD", "AGE", "?VERIFIED"];
+    heading.extend(has_locks.then_some("?LOCKED UNTIL").into_iter().chain(["SCHEDULE"]));
     table(&heading, targets.into_iter().map(row))
 }
 

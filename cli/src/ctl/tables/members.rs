@@ -3,7 +3,7 @@
 use torus_client::clock::span;
 use torus_client::status::group::{Group, Member};
 
-use crate::report::{cell, table};
+use crate::report::{Tone, cell, table};
 
 /// The lines of `member status`.
 pub(crate) fn describe(group: &Group) -> String {
@@ -33,14 +33,14 @@ pub(crate) fn list(group: &Group) -> String {
             member.id.to_string(),
             member.address.clone(),
             member.role.to_string(),
-            member.state.to_string(),
+            Tone::from(&member.state).paint(&member.state),
             cell(member.lag, "?"),
             cell(member.applied, "?"),
             cell(member.snapshot_age_ms.map(span), no_snapshot),
         ]
     };
     table(
-        &[">ID", "ADDRESS", "ROLE", "STATE", ">LAG", ">APPLIED", ">SNAPSHOT"],
+        &[">ID", "ADDRESS", "ROLE", "STATE", ">LAG", "?>APPLIED", "?>SNAPSHOT"],
         group.members.iter().map(row),
     )
 }

@@ -7,16 +7,13 @@ use torus_client::size::Bytes;
 use torus_client::status::classes::{Class, matter};
 use torus_client::status::peers::{Peers, Row, share};
 
-use crate::report::{COLUMNS, cell, table};
-
-/// A narrower terminal has no room for the disks beside the other columns.
-const WIDE: u16 = 110;
+use crate::report::{Tone, cell, table};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Columns {
     /// A line for each peer, with its disk.
     WithDisks,
-    /// The disks only if they fit. Hosts with several peers get a line of their own.
+    /// Hosts with several peers get a line of their own.
     Overview,
 }
 
@@ -27,13 +24,12 @@ pub(crate) fn list(peers: &Peers, columns: Columns) -> String {
     let has_classes = matter(&peers.classes)
         || known.len() > 1
         || (columns == Columns::WithDisks && !known.is_empty());
-    let has_disks = peers.peers.iter().any(|row| row.disk().is_some())
-        && (columns == Columns::WithDisks || COLUMNS.get().is_none_or(|width| *width >= WIDE));
-    let mut heading = vec![">ID", "ADDRESS", "STATE", "VOTE"];
-    heading.extend(has_zones.then_some("ZONE"));
-    heading.extend([">SIZE", ">USED", ">TO MOVE", "VERSION"]);
-    heading.extend(has_classes.then_some("CLASS"));
-    heading.extend(has_disks.then_some("DISK"));
+    let has_disks = peers.peers.iter().any(|row| row.disk().is_some());
+    let mut heading = vec![">ID", "ADDRESS", "STATE", "?VOTE"];
+    heading.extend(has_zones.then_some("?ZONE"));
+    heading.extend([">SIZE", ">USED", "?>TO MOVE", "?VERSION"]);
+    heading.extend(has_classes.then_some("?CLASS"));
+    heading.extend(has_disks.then_some("?DISK"));
     let hosts = peers.by_host();
     let has_sums = columns == Columns::Overview && (2..peers.peers.len()).contains(&hosts.len());
     let mut rows = Vec::new();
@@ -82,7 +78,7 @@ fn cells(row: &Row, has_zones: bool) -> Vec<String> {
     let mut cells = vec![
         cell(*id, "-"),
         address.clone().unwrap_or_else(|| cell(*uuid, "")),
-        row.state_text(),
+        Tone::from(&row.state).paint(row.state_text()),
         cell(row.vote, "-"),
     ];
     cells.extend(has_zones.then(|| row.zone.clone()));

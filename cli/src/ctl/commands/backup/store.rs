@@ -87,7 +87,7 @@ async fn list(cluster: &Cluster) -> Result<Report, Failure> {
     let text = match stores.is_empty() {
         true => "There are no stores; 'torusctl backup store add URL' adds one.\n".to_owned(),
         false => table(
-            &["NAME", "ENCRYPTED", "READ-ONLY", ">RATE", "VERIFY EVERY", "PROTECTION", "URL"],
+            &["NAME", "?ENCRYPTED", "?READ-ONLY", "?>RATE", "?VERIFY EVERY", "?PROTECTION", "URL"],
             stores.iter().map(row),
         ),
     };

@@ -53,7 +53,10 @@ impl Session {
         }
         // Those of a disk that was down may have been replaced since.
         let keys = self.cluster.obtain(&Request::Authorities { replacement: None }).await;
-        keys.map(Some).map_err(|failure| without_key(&failure))
+        keys.map(Some).map_err(|failure| match failure.code() {
+            Code::Forbidden => without_key(&failure),
+            _ => failure,
+        })
     }
 }
 

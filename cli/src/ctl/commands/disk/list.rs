@@ -17,21 +17,21 @@ use super::host::{Disk, Host};
 use super::records::{DiskList, DiskRecord, Drive, Listed};
 use super::survey::Survey;
 use super::tenant::Roster;
-use crate::report::{Report, cell, table};
+use crate::report::{Report, Tone, cell, table};
 
 const HEADING: [&str; 13] = [
     "DIRECTORY",
     "DEVICE",
-    "SERVICE",
-    "SYSTEMD",
-    ">PEER",
-    "ADDRESS",
+    "?SERVICE",
+    "?SYSTEMD",
+    "?>PEER",
+    "?ADDRESS",
     "STATE",
     ">SIZE",
     ">USED",
-    "HTTP",
-    "MODEL",
-    "SERIAL",
+    "?HTTP",
+    "?MODEL",
+    "?SERIAL",
     "FAULTS",
 ];
 
@@ -46,6 +46,7 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
             .is_ok()
             .then(|| row.map_or("not in the cluster".to_owned(), |row| row.state_text()));
         let (size, used) = row.map_or((None, None), |row| (row.size, row.used));
+        let tone = row.map_or(Tone::Doubtful, |row| Tone::from(&row.state));
         let faults = row.map(|row| row.faults);
         let service_state = disk.service.state()?;
         rows.push(vec![
@@ -55,7 +56,7 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
             service_state.clone(),
             cell(row.and_then(|row| row.daemon.id), "-"),
             cell(disk.address(), "?"),
-            cell(state.as_ref(), "?"),
+            cell(state.as_ref().map(|it| tone.paint(it)), "?"),
             cell(size.map(Bytes), "?"),
             cell(used.zip(size).map(|(used, size)| share(used, size)), "?"),
             cell(http_address(disk), "-"),

@@ -71,7 +71,7 @@ fn text(peers: &[PeerWorkers]) -> String {
         ]
     };
     let rows = peers.iter().flat_map(|peer| peer.workers.iter().map(move |it| row(peer, it)));
-    let mut text = table(&["PEER", "WORKER", "STATE", "LAST SUCCESS", ">FAILURES", "NOTE"], rows);
+    let mut text = table(&["PEER", "WORKER", "STATE", "?LAST SUCCESS", ">FAILURES", "NOTE"], rows);
     for PeerWorkers { daemon, error, .. } in peers {
         text.extend(
             error.iter().map(|error| format!("Peer {daemon} is not listed: {}\n", error.line())),

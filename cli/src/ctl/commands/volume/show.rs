@@ -23,7 +23,7 @@ use torus_metadata::{Snapshot, Volume};
 
 use crate::ctl::arguments::{VolumeFilter, VolumeOrder};
 use crate::ctl::tables;
-use crate::report::{Report, cell, table};
+use crate::report::{Report, Tone, cell, table};
 
 pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Report, Failure> {
     let names = filter.patterns.iter().filter(|_| !filter.deleted).map(String::as_str);
@@ -66,11 +66,11 @@ fn trash_text(volumes: &[Volume], metadata: &Metadata) -> String {
             used,
             cell(deletion::deleted_ms(volume).map(utc), "-"),
             cell(volume.trashed.map(|it| span(it.left_ms)), "its clones"),
-            verdict.state().to_string(),
+            Tone::from(verdict.state()).paint(verdict.state()),
         ]
     };
     table(
-        &["NAME", ">ID", ">SIZE", ">USED", "DELETED", "KEPT FOR", "STATE"],
+        &["NAME", ">ID", "?>SIZE", "?>USED", "DELETED", "KEPT FOR", "STATE"],
         volumes.iter().zip(metadata.judge(volumes)).map(row),
     )
 }
@@ -112,13 +112,14 @@ fn list_text(volumes: &[Volume], metadata: &Metadata) -> String {
         ];
         cells.extend(columns.iter().map(|(_, value)| cell(value(volume), "-")));
         cells.extend(has_clones.then(|| cell(parent(volume, &metadata.volumes), "-")));
-        cells.push(verdict.state().to_string());
+        cells.push(Tone::from(verdict.state()).paint(verdict.state()));
         cells.push(cell(volume.user(), "-"));
         cells
     };
-    let mut heading = vec!["NAME", ">SIZE", ">USED", ">REPLICATION", ">SNAPSHOTS"];
-    heading.extend(columns.iter().map(|(name, _)| *name));
-    heading.extend(has_clones.then_some("CLONE OF"));
+    let mut heading = vec!["NAME", ">SIZE", ">USED", "?>COPIES", "?>SNAPSHOTS"];
+    let details = Vec::from_iter(columns.iter().map(|(name, _)| format!("?{name}")));
+    heading.extend(details.iter().map(String::as_str));
+    heading.extend(has_clones.then_some("?CLONE OF"));
     heading.extend(["STATE", "IN USE BY"]);
     let mut notes: String = volumes.iter().filter_map(leftover).collect();
     let lost = volumes.iter().filter(|it| it.lost_client.is_some()).map(|it| &*it.name);

@@ -7,7 +7,7 @@ use torus_client::size::Bytes;
 use torus_client::status::overview::Overview;
 use torus_client::status::peers::{Row, share};
 
-use crate::report::{Report, cell, table};
+use crate::report::{Report, Tone, cell, table};
 
 #[derive(Serialize)]
 struct HostList {
@@ -18,6 +18,8 @@ struct HostList {
 struct HostRecord {
     host: Option<String>,
     state: String,
+    #[serde(skip)]
+    tone: Tone,
     disks: usize,
     disks_up: usize,
     /// Of the disks that store blocks.
@@ -32,7 +34,7 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
     let row = |it: &HostRecord| {
         vec![
             cell(it.host.as_ref(), "?"),
-            it.state.clone(),
+            it.tone.paint(&it.state),
             it.disks.to_string(),
             Bytes(it.size).to_string(),
             cell(it.used.map(|used| share(used, it.size)), "?"),
@@ -52,6 +54,7 @@ fn record(daemons: &[&Row]) -> HostRecord {
     HostRecord {
         host: daemons[0].host.clone(),
         state,
+        tone: daemons.iter().map(|it| Tone::from(&it.state)).max().unwrap_or(Tone::Bad),
         disks: disks().count(),
         disks_up: disks().filter(|it| it.is_up()).count(),
         size: disks().filter(|it| it.member).filter_map(|it| it.size).sum(),

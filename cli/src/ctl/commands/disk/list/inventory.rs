@@ -75,8 +75,10 @@ impl Inventory {
         if !self.others.is_empty() {
             let rows = self.others.iter().map(|it| row(&it.device, it.size, &it.drive, &it.reason));
             text += "\n";
-            text +=
-                &table(&["OTHER DEVICE", ">SIZE", "MODEL", "SERIAL", "NOT OFFERED BECAUSE"], rows);
+            text += &table(
+                &["OTHER DEVICE", ">SIZE", "?MODEL", "?SERIAL", "NOT OFFERED BECAUSE"],
+                rows,
+            );
         }
         if !self.unused.is_empty() {
             let rows = self.unused.iter().map(|UnusedDevice { device, size, drive, content }| {
