@@ -62,7 +62,22 @@ fn parse<A: Parser>() -> Result<A, clap::Error> {
         true => option.help_heading("Options of all commands"),
         false => option,
     };
-    A::from_arg_matches(&A::command().mut_args(apart).try_get_matches()?)
+    let mut program = A::command().mut_args(apart);
+    let words = with_help_option(&program, env::args_os().collect());
+    A::from_arg_matches(&program.try_get_matches_from_mut(words)?)
+}
+
+/// Takes `help` in the place of a command for `--help`. clap's own command would be listed below every other.
+fn with_help_option(mut command: &clap::Command, mut words: Vec<OsString>) -> Vec<OsString> {
+    let mut at = 1;
+    while let Some(next) = words.get(at).and_then(|word| command.find_subcommand(word)) {
+        (command, at) = (next, at + 1);
+    }
+    if command.has_subcommands() && words.get(at).is_some_and(|word| word == "help") {
+        words.remove(at);
+        words.push("--help".into());
+    }
+    words
 }
 
 /// Removes variables without a value. Scripts and Compose files leave them where there is nothing to set, but

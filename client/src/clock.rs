@@ -1,6 +1,7 @@
 //! Wall-clock time, and how it is displayed.
 
 mod second;
+mod spelled;
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -8,7 +9,7 @@ use humantime::{format_duration, format_rfc3339_seconds};
 use jiff::civil::Date;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
-use jiff::{Span, ToSpan};
+use jiff::{Span, Timestamp, ToSpan};
 pub use torus_metadata::now_ms;
 
 pub use self::second::Second;
@@ -52,9 +53,32 @@ pub fn duration(text: &str) -> Result<Duration, &'static str> {
     parsed.map_err(|_| "write a time like 30s, 10m, 2h or 90days; a number alone is seconds")
 }
 
+/// Parses the beginning of a period that lasts until now: a [`duration`], a day or a [`Second`]. Returns its first millisecond.
+pub fn since(text: &str) -> Result<u64, String> {
+    if let Ok(span) = duration(text) {
+        return Ok(now_ms().saturating_sub(span.as_millis().try_into().unwrap_or(u64::MAX)));
+    }
+    let midnight = day(text, &TimeZone::system()).map(|day| format!("{day} 00:00"));
+    let second = midnight.as_deref().unwrap_or(text).parse().map(Second::ms);
+    second.map_err(|why| format!("{why}; or a day, or a period like 2h"))
+}
+
+/// `today`, `yesterday`, or a date without a time.
+fn day(text: &str, local: &TimeZone) -> Option<Date> {
+    let today = local.to_datetime(Timestamp::now()).date();
+    match &*text.trim().to_ascii_lowercase() {
+        "today" => Some(today),
+        "yesterday" => today.yesterday().ok(),
+        text => Date::strptime("%F", text).ok(),
+    }
+}
+
 /// Parses a day, a minute or a second, and returns its last millisecond. Without an offset, it is in this host's time zone.
 pub fn moment(text: &str) -> Result<u64, &'static str> {
-    moment_in(text, TimeZone::system()).ok_or(
+    let local = TimeZone::system();
+    let day = day(text, &local).map(|day| day.to_string());
+    let of_second = || text.parse().ok().map(|it: Second| it.ms() + 999);
+    moment_in(day.as_deref().unwrap_or(text), local).or_else(of_second).ok_or(
         "write a date like 2026-12-20, or a time like '2026-12-20 14:30' or 2026-12-20T13:30:00Z",
     )
 }
@@ -89,6 +113,18 @@ mod tests {
         for text in ["3m 20s", "1day 2h", "45days", "400days 1h", "10years"] {
             assert_eq!(span(duration(text).unwrap().as_secs() * 1000), text);
         }
+    }
+
+    #[test]
+    fn a_period_begins_at_a_time_on_a_day_or_so_long_ago() {
+        let [hours, days] = [3_600_000, 86_400_000];
+        let ago = |text| since(text).map(|ms| now_ms() - ms).unwrap();
+        assert!((2 * hours..3 * hours).contains(&ago("2 hours")));
+        assert!((2 * hours..3 * hours).contains(&ago("2 hours ago")));
+        assert!((days - hours..2 * days + hours).contains(&ago("Yesterday")));
+        assert_eq!(since("2027-01-03"), moment("2027-01-02").map(|ms| ms + 1).map_err(Into::into));
+        assert_eq!(since(&utc(1_798_894_987_000)), Ok(1_798_894_987_000));
+        assert_eq!(moment("Sat Jan  2 13:03:07 UTC 2027"), Ok(1_798_894_987_999));
     }
 
     #[test]

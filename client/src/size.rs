@@ -63,6 +63,33 @@ pub enum StoreSize {
     Percent(u8),
 }
 
+/// The new size of a volume: `20GiB`, or `+1GiB` for so much more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewSize {
+    Total(Bytes),
+    More(Bytes),
+}
+
+impl NewSize {
+    pub fn applied_to(self, size: u64) -> Bytes {
+        match self {
+            Self::Total(bytes) => bytes,
+            Self::More(Bytes(more)) => Bytes(size.saturating_add(more)),
+        }
+    }
+}
+
+impl FromStr for NewSize {
+    type Err = SizeError;
+
+    fn from_str(text: &str) -> Result<Self, SizeError> {
+        match text.trim().strip_prefix('+') {
+            Some(more) => more.parse().map(Self::More),
+            None => text.parse().map(Self::Total),
+        }
+    }
+}
+
 /// The number of bytes of a unit.
 fn unit(name: &str) -> Option<u64> {
     let name = name.to_ascii_lowercase();

@@ -79,6 +79,7 @@ mod states;
 mod strangers;
 mod surroundings;
 mod syncs;
+mod terminal;
 mod thin;
 mod tidy;
 mod transfer;

@@ -230,7 +230,7 @@ pub(crate) enum Command {
     /// Allow a program or a person to use some volumes, or to operate the cluster
     #[command(subcommand)]
     Client(CredentialsCommand),
-    /// Create, list and revoke the credentials of users; the same as 'client'
+    /// Let a person or a program use volumes, or operate the cluster; also called 'client'
     #[command(subcommand)]
     Credentials(CredentialsCommand),
     /// Replace the key that signs all credentials, as after the theft of a disk or a host
@@ -257,7 +257,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct InitArguments {
     /// Copies of each block [default: 3, or 2 with fewer than three peers]
-    #[arg(long, value_name = "COPIES")]
+    #[arg(long, visible_alias = "copies", value_name = "COPIES")]
     pub(crate) replication: Option<u32>,
     /// Do not add the peers yet: 'torusctl peer add' does
     #[arg(long)]
@@ -289,7 +289,7 @@ pub(crate) struct SpaceArguments {
     #[arg(long, value_name = "CLASS", value_parser = optional::<DiskClass>)]
     pub(crate) class: Option<ClassChoice>,
     /// For volumes with this many copies [default: as set for the cluster]
-    #[arg(long, value_name = "COPIES")]
+    #[arg(long, visible_alias = "copies", value_name = "COPIES")]
     pub(crate) replication: Option<u32>,
 }
 

@@ -9,6 +9,8 @@ use jiff::fmt::temporal::Pieces;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use torus_metadata::cluster_time;
 
+use super::spelled::in_numbers;
+
 const FORMS: &str = "write a time like 14:03:07, 'yesterday 23:50', '2027-01-02 14:03', \
                      2027-01-02T13:03:07Z, '10 minutes ago' or @1798894987";
 
@@ -101,7 +103,11 @@ fn parse(text: &str, now: Second, local: Option<&TimeZone>) -> Result<Second, St
         let span = if typed[..span.len()].ends_with('M') { &typed[..span.len()] } else { span };
         humantime::parse_duration(span).ok().and_then(|it| now.0.checked_sub(it.as_secs()))
     } else {
-        of_calendar(&text, now, local)?.as_second().try_into().ok()
+        let today = local.map(|zone| zone.to_datetime(now.timestamp()).date());
+        of_calendar(&in_numbers(&text, today).ok_or(FORMS)?, now, local)?
+            .as_second()
+            .try_into()
+            .ok()
     };
     second.map(Second).ok_or_else(|| FORMS.to_owned())
 }
@@ -185,6 +191,16 @@ mod tests {
         for text in forms.split('|') {
             assert_eq!(in_berlin(text).as_deref(), Ok("2027-01-02T13:03:07Z"), "{text}");
         }
+        // As date and journalctl print it.
+        let forms = "Sat Jan  2 14:03:07 CET 2027|Sat Jan  2 02:03:07 PM CET 2027|\
+                     Sat  2 Jan 13:03:07 UTC 2027|Sat 02 Jan 2027 01:03:07 PM UTC|\
+                     Sat, 02 Jan 2027 08:03:07 -0500|Jan 02 14:03:07|Jan 02 14:03:07.123456|\
+                     Sat 2027-01-02 14:03:07 CET|Sat Jan  2 16:03:07 +03 2027|2:03:07 pm|\
+                     January 2, 2027 14:03:07";
+        for text in forms.split('|') {
+            assert_eq!(in_berlin(text).as_deref(), Ok("2027-01-02T13:03:07Z"), "{text}");
+        }
+        assert_eq!(in_berlin("Dec 31 12:30 am").unwrap(), "2026-12-30T23:30:00Z");
         assert_eq!(in_berlin("yesterday 9:05").unwrap(), "2027-01-01T08:05:00Z");
         assert_eq!(in_berlin("2026-10-25 02:30 CEST").unwrap(), "2026-10-25T00:30:00Z");
         assert_eq!(in_berlin("now").unwrap(), "2027-01-02T13:10:00Z");
@@ -193,16 +209,14 @@ mod tests {
     #[test]
     fn what_could_mean_several_seconds_is_refused() {
         let errors =
-            ["2026-10-25 02:30", "2026-03-29 02:30", "2027-01-02", "14:03 CEST", "2:03 pm"]
-                .map(in_berlin);
+            ["2026-10-25 02:30", "2026-03-29 02:30", "2027-01-02", "14:03 CEST"].map(in_berlin);
         expect![[r#"
             clocks showed this time twice; write '2026-10-25 02:30:00 +02:00' or '2026-10-25 02:30:00 +01:00'
             clocks skipped this time when they were put forward
             add a time of day, like 14:03
-            CEST is not the time zone of this host at that time; write a time like 14:03 or '14:03 +01:00'
-            PM is not the time zone of this host at that time; write a time like 14:03 or '14:03 +01:00'"#]]
+            CEST is not the time zone of this host at that time; write a time like 14:03 or '14:03 +01:00'"#]]
         .assert_eq(&errors.map(Result::unwrap_err).join("\n"));
-        let others = "|14|10m|10 ago|25:00|2:03 +01:00 pm|@-1|@|1960-01-01 00:00|99 years ago|\
+        let others = "|14|10m|10 ago|25:00|2:03 +01:00 cet|13:03 pm|mon 14:03|Feb 30 14:03|Jan 2|@-1|@|1960-01-01 00:00|99 years ago|\
                       \u{fc}\u{fc}- :|@1798872473000";
         for text in others.split('|') {
             assert_eq!(in_berlin(text).as_deref().map_err(|it| &**it), Err(FORMS), "{text}");

@@ -63,7 +63,7 @@ pub(crate) fn describe(cause: &Cause) -> String {
         Cause::FillFails => "a restore or an import cannot get the rest of the data",
         Cause::Stale => "no majority has confirmed the metadata",
         Cause::Starting => "some peers are still opening their stores",
-        Cause::NoSpace => "writes wait or are refused for lack of space",
+        Cause::NoSpace => "the cluster has no room for more writes",
         Cause::Exposed => "the last writes have fewer copies than the peers could store",
         Cause::Preparing => "a restore or an import is still preparing the data",
         Cause::Replaying => "a peer is still replaying a history into it",

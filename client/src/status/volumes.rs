@@ -122,12 +122,21 @@ pub fn summary(verdicts: &[(&Volume, VolumeHealth)]) -> String {
             (_, false) => format!("{} {number}", if text.contains(':') { ";" } else { "," }),
         };
         text += if number == 1 { " is " } else { " are " };
-        text += if state == VolumeState::Unknown { "in an unknown state" } else { state.name() };
+        text += in_words(state);
         if state != VolumeState::Healthy {
             text += &format!(": {}", some_names(names));
         }
     }
     text
+}
+
+/// What follows "the volume is". A volume that is called full seems to need a larger size, which would not help.
+pub(crate) fn in_words(state: VolumeState) -> &'static str {
+    match state {
+        VolumeState::Unknown => "in an unknown state",
+        VolumeState::Full => "out of space",
+        state => state.name(),
+    }
 }
 
 // Its name in earlier releases.

@@ -13,8 +13,8 @@ pub struct Layers {
     /// Block layers, outermost first, like crc [default: those of the cluster]
     #[arg(long, value_name = "SPEC")]
     pub block_spec: Option<BlockSpec>,
-    /// How many peers store each block [default: as set for the cluster]
-    #[arg(long, value_name = "COPIES")]
+    /// How many copies of the data to keep [default: as set for the cluster]
+    #[arg(long, visible_alias = "copies", value_name = "COPIES")]
     pub replication: Option<u32>,
     /// Encrypt the data on this side, with a key that peers never see.
     #[arg(long)]

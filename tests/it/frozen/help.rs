@@ -69,6 +69,8 @@ impl Help {
             .filter(|name| !name.is_empty() && !name.contains(' ') && *name != "help")
             .collect();
         assert!(!names.is_empty(), "the help of {} lists no commands", self.command);
+        // The help has one line for both.
+        names.extend(names.contains(&"credentials").then_some("client"));
         names.sort_unstable();
         names
     }

@@ -1,6 +1,6 @@
 //! The help of `torusctl` itself, which lists its commands in groups. clap has headings only for options.
 
-/// The headings, and the commands below each.
+/// The headings, and the commands below each. `client` is the same as `credentials`.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Volumes", &["volume", "snapshot", "backup", "mirror", "kubernetes"]),
     ("Cluster", &["host", "disk", "cluster", "wait", "scrub"]),
@@ -11,7 +11,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "watch", "login",
         ],
     ),
-    ("Security", &["token", "client", "credentials", "authority", "audit"]),
+    ("Security", &["token", "credentials", "authority", "audit"]),
     ("Advanced", &["init", "peer", "ring", "member", "metadata", "recover"]),
     ("Other", &["completion", "version"]),
 ];
@@ -46,7 +46,7 @@ mod tests {
         let grouped = GROUPS.iter().flat_map(|(_, names)| names.iter().copied());
         assert_eq!(
             visible.map(clap::Command::get_name).collect::<BTreeSet<_>>(),
-            grouped.collect()
+            grouped.chain(["client"]).collect()
         );
     }
 }

@@ -1,9 +1,7 @@
 //! The arguments of the commands that show and limit what volumes do.
 
-use std::time::Duration;
-
 use clap::{ArgGroup, Args};
-use torus_client::clock::duration;
+use torus_client::clock::since;
 use torus_client::status::problems::Severity;
 use torus_client::volumes::settings::{Replication, Settings};
 
@@ -63,9 +61,9 @@ pub(crate) struct IostatArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArguments {
-    /// Only events within this period, like 2h
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    pub(crate) since: Option<Duration>,
+    /// Only events since then, like 2h, yesterday or '2027-01-02 14:03'
+    #[arg(long, value_name = "TIME", value_parser = since)]
+    pub(crate) since: Option<u64>,
     /// Only events that are at least this severe
     #[arg(long)]
     pub(crate) severity: Option<Severity>,

@@ -11,9 +11,9 @@ use crate::ctl::repeat::{IfExists, IfNotExists};
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditArguments {
-    /// All changes within this period, like 30days
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    pub(crate) since: Option<Duration>,
+    /// All changes since then, like 30days, yesterday or '2027-01-02 14:03'
+    #[arg(long, value_name = "TIME", value_parser = torus_client::clock::since)]
+    pub(crate) since: Option<u64>,
     /// All changes after the one with this number in the JSON; 0 shows all
     #[arg(long, value_name = "NUMBER")]
     pub(crate) after: Option<u64>,

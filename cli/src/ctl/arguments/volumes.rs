@@ -29,7 +29,7 @@ of this host.";
 const CREATE_EXAMPLES: &str = "\
 Examples:
   torusctl volume create disk 10GiB
-  torusctl volume create archive 2TiB --replication 3
+  torusctl volume create archive 2TiB --copies 3
   torusctl volume create secrets 1GiB --encrypt --key-file secrets.key
 
 10G and 10GiB are 10 x 1024^3 bytes, 10GB is 10 x 1000^3 bytes.";
@@ -173,7 +173,7 @@ pub(crate) enum VolumeCommand {
     /// Change the size of a volume, even while it is in use.
     #[command(override_usage = "torusctl volume resize [OPTIONS] <VOLUME>... <SIZE>")]
     Resize {
-        /// Names, or patterns like 'test-*'. Then the new size, like 20GiB; rounded up to a multiple of 4 KiB.
+        /// Names, or patterns like 'test-*'. Then the new size, like 20GiB, or how much to add, like +1GiB; rounded up to a multiple of 4 KiB.
         // With two arguments, clap would allow no option between the names and the size.
         #[arg(value_name = "VOLUME|SIZE", required = true)]
         words: Vec<String>,
@@ -254,9 +254,10 @@ pub(crate) enum VolumeCommand {
 pub(crate) enum SnapshotCommand {
     /// Take a snapshot, even while the volume is in use.
     Create {
-        /// Snapshots of several volumes show the same moment and have the same name.
-        #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]
-        names: Vec<SnapshotName>,
+        /// Without a name, it is named after its time. Snapshots of several volumes show the same moment and have the
+        /// same name.
+        #[arg(value_name = "VOLUME[@SNAPSHOT]", required = true)]
+        names: Vec<Source>,
         /// Keep this second of the history for good, like 14:03:07 or '10 minutes ago'; see 'volume history'.
         #[arg(long, value_name = "TIME")]
         as_of: Option<Second>,
@@ -311,6 +312,7 @@ pub(crate) enum SnapshotCommand {
         missing: IfExists,
     },
     /// Reset volumes to snapshots. Everything written since then is lost, unless they have a history.
+    #[command(visible_alias = "rollback")]
     Restore {
         /// Names, or patterns like 'db-*@monday'; one snapshot for each volume.
         #[arg(value_name = "VOLUME@SNAPSHOT", required = true)]

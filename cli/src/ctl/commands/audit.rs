@@ -1,7 +1,7 @@
 //! `torusctl audit`: who has changed the cluster.
 
 use torus_client::advice::failed;
-use torus_client::clock::{now_ms, utc};
+use torus_client::clock::utc;
 use torus_client::cluster::Cluster;
 use torus_client::records::to_json;
 use torus_client::records::users::{ChangeRecord, UserResult, change};
@@ -17,7 +17,7 @@ use crate::report::{Report, table};
 struct Reader {
     /// The last number that was read. `None`: start with the last page.
     after: Option<u64>,
-    since_ms: u128,
+    since_ms: u64,
 }
 
 impl Reader {
@@ -31,9 +31,7 @@ impl Reader {
                 "the options of 'audit' need a newer torusd: upgrade all peers",
             ));
         }
-        let since_ms =
-            options.since.map_or(0, |time| u128::from(now_ms()).saturating_sub(time.as_millis()));
-        Ok(Self { after, since_ms })
+        Ok(Self { after, since_ms: options.since.unwrap_or(0) })
     }
 
     /// `None` at the present end of the trail.
@@ -45,7 +43,7 @@ impl Reader {
             output::print_error(&format!("changes {} to {first} are no longer kept\n", wanted + 1));
         }
         self.after = Some(before + entries.len() as u64);
-        let is_recent = |entry: &ChangeRecord| u128::from(entry.at_ms) >= self.since_ms;
+        let is_recent = |entry: &ChangeRecord| entry.at_ms >= self.since_ms;
         Ok((!entries.is_empty()).then(|| {
             AuditEntry::numbered(before, &entries)
                 .map(|(number, entry)| change(number, entry))
@@ -64,7 +62,7 @@ pub(super) async fn list(cluster: &Cluster, options: &AuditArguments) -> Result<
             break;
         }
     }
-    let text = table(&["TIME", "USER", "HOST", "CHANGE"], entries.iter().map(cells));
+    let text = table(&["TIME", "USER", "?HOST", "CHANGE"], entries.iter().map(cells));
     Ok(Report::new(text, UserResult::Changes { changes: entries }))
 }
 

@@ -2,7 +2,7 @@
 
 use torus_client::Failure;
 use torus_client::advice::failed;
-use torus_client::clock::{now_ms, utc};
+use torus_client::clock::utc;
 use torus_client::cluster::Cluster;
 use torus_client::records::to_json;
 use torus_client::records::users::UserResult;
@@ -11,7 +11,7 @@ use torus_metadata::Error;
 
 use crate::ctl::arguments::EventsArguments;
 use crate::ctl::polling;
-use crate::report::{Report, table};
+use crate::report::{Report, Tone, table};
 
 pub(super) async fn run(
     cluster: &Cluster,
@@ -19,14 +19,10 @@ pub(super) async fn run(
     json: bool,
 ) -> Result<Option<Report>, Failure> {
     cluster.check_monitoring().await?;
-    let since_ms =
-        options.since.map_or(0, |it| u128::from(now_ms()).saturating_sub(it.as_millis()));
     let (mut events, meta) = (Events::default(), cluster.meta());
     let mut next = async || {
         let mut found = events.next(&*meta).await?;
-        found.retain(|event| {
-            u128::from(event.at_ms) >= since_ms && Some(event.severity) >= options.severity
-        });
+        found.retain(|it| Some(it.at_ms) >= options.since && Some(it.severity) >= options.severity);
         Ok::<_, Error>(found)
     };
     let cells = |it: &Event| {
@@ -40,6 +36,11 @@ pub(super) async fn run(
         return polling::print(lines).await.map(|()| None);
     }
     let events = next().await.map_err(|error| failed(&error))?;
-    let text = table(&["TIME", "KIND", "SEVERITY", "WHAT"], events.iter().map(cells));
+    let row = |it: &Event| {
+        let mut row = cells(it);
+        row[2] = Tone::from(it.severity).paint(it.severity);
+        row
+    };
+    let text = table(&["TIME", "?KIND", "SEVERITY", "WHAT"], events.iter().map(row));
     Ok(Some(Report::new(text, UserResult::Events { events })))
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 use torus_client::Failure;
-use torus_client::clock::Second;
+use torus_client::clock::{Second, utc};
 use torus_client::cluster::Cluster;
-use torus_client::name::SnapshotName;
+use torus_client::name::{SnapshotName, Source};
 use torus_client::records::volumes::VolumeResult;
 use torus_client::volumes::history::undo_text;
 use torus_client::volumes::operations::delete_snapshot;
@@ -27,6 +27,7 @@ use crate::report::Report;
 pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<Report, Failure> {
     match command {
         SnapshotCommand::Create { names, as_of, limit, existing } => {
+            let names = &named(names, as_of.unwrap_or_else(Second::now));
             let created = match as_of {
                 Some(second) => keep(cluster, names, *second).await,
                 None => create(cluster, names, limit.timeout).await,
@@ -51,6 +52,16 @@ pub(super) async fn run(cluster: &Cluster, command: &SnapshotCommand) -> Result<
         }
         SnapshotCommand::Restore { names, batch } => restore_all(cluster, names, batch).await,
     }
+}
+
+/// A volume alone gets a snapshot like `manual-20270102T130307Z`.
+fn named(sources: &[Source], second: Second) -> Vec<SnapshotName> {
+    let snapshot = format!("manual-{}", utc(second.ms()).replace(['-', ':'], ""));
+    let name = |source: &Source| match source.clone() {
+        Source::Snapshot(name) => name,
+        Source::Volume(volume) => SnapshotName { volume, snapshot: snapshot.clone() },
+    };
+    sources.iter().map(name).collect()
 }
 
 /// At least the volumes of these snapshots, with their clones.
@@ -186,8 +197,8 @@ async fn create(
     let json = VolumeResult::SnapshotsCreated { created: &list };
     Ok(match names {
         [name] => Report::new(format!("Created snapshot {name}.\n"), json).with_next_step(format!(
-            "'torusctl volume clone {name} NAME' makes a writable copy, 'torusblk nbdserve {name}' \
-             serves it read-only."
+            "'torusctl volume clone {name} NAME' makes a writable copy, 'sudo torusblk mount {name} FOLDER' \
+             shows its files."
         )),
         _ => Report::new(
             format!("Created snapshots {}, all at the same moment.\n", list.join(", ")),

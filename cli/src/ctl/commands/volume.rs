@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::VolumeResult;
-use torus_client::size::{self, Bytes, Rounding};
+use torus_client::size::{self, Bytes, NewSize, Rounding};
 use torus_client::volumes::history::chart::Extent;
 use torus_client::volumes::operations::{self, Shrinking};
 use torus_client::volumes::warning::{Warned, WarningCode};
@@ -69,6 +69,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
         VolumeCommand::Resize { words, discard, rounding, limit, batch } => {
             let (names, size) = names_and_size(words)?;
             let job = async |volume: &Volume| {
+                let size = size.applied_to(volume.size);
                 resize(cluster, volume, size, *rounding, *discard, limit.timeout).await
             };
             batch.each("resize", names, &batch.volumes(cluster, names).await?, job).await
@@ -152,13 +153,13 @@ async fn flatten(cluster: &Cluster, volume: &Volume) -> Result<Report, Failure> 
     Ok(report.with_changed(has_copied).with_warnings(warnings))
 }
 
-fn names_and_size(words: &[String]) -> Result<(&[String], Bytes), Failure> {
+fn names_and_size(words: &[String]) -> Result<(&[String], NewSize), Failure> {
     let Some((size, names @ [_, ..])) = words.split_last() else {
         return Err(Failure::usage("name the volume and its new size, like 'disk 20GiB'"));
     };
     selection::check_names(names)?;
-    let size = size.parse().map_err(Failure::usage)?;
-    checks::volume_size(size)?;
+    let size: NewSize = size.parse().map_err(Failure::usage)?;
+    checks::volume_size(size.applied_to(0))?;
     Ok((names, size))
 }
 

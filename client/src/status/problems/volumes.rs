@@ -16,6 +16,7 @@ use crate::peers::rings::too_small;
 use crate::status::causes::{demand, describe, extent};
 use crate::status::overview::Store;
 use crate::status::state::State;
+use crate::status::volumes::in_words;
 use crate::text::{count, of_class, on_host, some_names};
 
 /// So many damaged volumes are a problem each. All others are one.
@@ -38,10 +39,7 @@ pub(super) fn of_volumes(store: &Store, verdicts: &[Judged<'_>]) -> Vec<Problem>
         groups.values().any(|(it, _)| matches!(it, Cause::TooFewUp { class: None, .. }));
     let problems = groups.into_iter().map(|((code, subject), (cause, all))| {
         let (volumes, verb) = if all.len() == 1 { ("volume", "is") } else { ("volumes", "are") };
-        let state = match cause.state() {
-            VolumeState::Unknown => "in an unknown state",
-            state => state.name(),
-        };
+        let state = in_words(cause.state());
         let (names, why, task) = (
             names(all.iter().map(|it| it.0)),
             why(store, cause, all[0].0),
@@ -159,7 +157,7 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
             quick_room(metadata, all[0].0)
         ),
         Cause::NoSpace => format!(
-            "add disks{}, start the full peers with a larger --size, or delete volumes and snapshots{}",
+            "add disks{}, give the full daemons a larger --size, or delete volumes and snapshots{}",
             of_class(" of the class ", &all[0].0.layout(&metadata.ring)),
             quick_room(metadata, all[0].0)
         ),

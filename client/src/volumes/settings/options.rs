@@ -90,7 +90,8 @@ fn arguments(row: &Setting) -> Vec<Arg> {
     let option = |name: &'static str, help: &'static str| {
         Arg::new(name).long(name.replace('_', "-")).help(help).value_parser(row.parse)
     };
-    let main = option(row.name, row.help);
+    let main = option(row.name, row.help)
+        .visible_aliases((row.group == Group::Copies).then_some("copies"));
     match row.form {
         Form::Value(name) => vec![main.value_name(name)],
         Form::Values(name) => vec![main.value_name(name).action(ArgAction::Append)],

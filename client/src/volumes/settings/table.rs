@@ -284,7 +284,7 @@ table! {
         name: "replication",
         group: Group::Copies,
         form: Form::Value("COPIES"),
-        help: "Change how many peers store each block; 'default' is the cluster's number",
+        help: "Change how many copies of the data are kept; 'default' is the cluster's number",
         parse: |text| Ok(copies(text)?),
         // A storage class has it among the layers.
         parameter: None,

@@ -83,7 +83,18 @@ fn export_report(arguments: &Export, size: u64, tally: Tally, elapsed: Duration)
         file: file.display().to_string(),
         transfer: transfer(size, tally, elapsed),
     };
-    Report { aside: is_standard(file), ..Report::new(text, result) }
+    let report = Report { aside: is_standard(file), ..Report::new(text, result) };
+    report.with_warnings_in_text(misleading_name(arguments))
+}
+
+/// Hypervisors take the format of an image from its name.
+fn misleading_name(Export { file, format, since, .. }: &Export) -> Option<String> {
+    let kind = file.extension()?.to_str()?.to_ascii_lowercase();
+    let is_other = ["qcow2", "vmdk", "vdi", "vhd", "vhdx"].contains(&kind.as_str());
+    (is_other && format.is_none() && since.is_none()).then(|| {
+        let format = if kind == "vhd" { "vpc" } else { &kind };
+        format!("the file is a raw image, not {kind}; 'qemu-img convert -f raw -O {format} FILE NEW_FILE' converts it")
+    })
 }
 
 #[cfg(test)]
