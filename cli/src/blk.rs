@@ -263,7 +263,7 @@ fn check(arguments: Arguments) -> Result<Arguments, Failure> {
     }
     match arguments.command {
         Command::Nbdserve { .. } | Command::List { .. } | Command::Parked { .. } => Ok(arguments),
-        Command::Mount { .. } => check_root().and_then(|()| as_for_service()),
+        Command::Mount { .. } => check_root().and_then(|()| as_for_service(&arguments)),
         _ => check_root().map(|()| arguments),
     }
 }
@@ -281,21 +281,24 @@ fn check_root() -> Result<(), Failure> {
 }
 
 /// The arguments in the environment of the services. Fails if the command line would connect in another way.
-fn as_for_service() -> Result<Arguments, Failure> {
+fn as_for_service(before: &Arguments) -> Result<Arguments, Failure> {
+    let exported = std::env::var_os("TORUS_CLUSTER").map(|_| &before.cluster);
     service::adopt_environment()?;
     let usage = |error| {
         Failure::usage(format!("{}: {}", service::ENVIRONMENT, crate::failure::usage_line(&error)))
     };
     let plain = Arguments::try_parse_from(["torusblk", "list"]).map_err(usage)?;
     let given = Arguments::try_parse().map_err(usage)?;
-    if (&given.cluster, &given.security, &given.key)
+    if (exported.unwrap_or(&given.cluster), &given.security, &given.key)
         != (&plain.cluster, &plain.security, &plain.key)
     {
-        return Err(Failure::usage("a mount has to work at boot, where there are no options")
-            .with_hint(format!(
-                "set their variables in {}; 'torusblk --help' names them",
-                service::ENVIRONMENT
-            )));
+        return Err(Failure::usage(
+            "a mount has to work at boot, where these options and variables are missing",
+        )
+        .with_hint(format!(
+            "set the variables in {}; 'torusblk --help' names them",
+            service::ENVIRONMENT
+        )));
     }
     Ok(given)
 }

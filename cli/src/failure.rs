@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::process::{ExitCode, Termination};
 
 use clap::Parser;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 use serde::Serialize;
 pub use torus_base::chain;
 use torus_client::Code;
@@ -62,22 +62,17 @@ fn parse<A: Parser>() -> Result<A, clap::Error> {
         true => option.help_heading("Options of all commands"),
         false => option,
     };
-    let mut program = A::command().mut_args(apart);
-    let words = with_help_option(&program, env::args_os().collect());
-    A::from_arg_matches(&program.try_get_matches_from_mut(words)?)
-}
-
-/// Takes `help` in the place of a command for `--help`. clap's own command would be listed below every other.
-fn with_help_option(mut command: &clap::Command, mut words: Vec<OsString>) -> Vec<OsString> {
-    let mut at = 1;
-    while let Some(next) = words.get(at).and_then(|word| command.find_subcommand(word)) {
-        (command, at) = (next, at + 1);
-    }
-    if command.has_subcommands() && words.get(at).is_some_and(|word| word == "help") {
-        words.remove(at);
+    let parse = |words: &[OsString]| A::command().mut_args(apart).try_get_matches_from(words);
+    let mut words = Vec::from_iter(env::args_os());
+    let matches = parse(&words).or_else(|error| {
+        // clap's own command `help` would be listed below every other.
+        let unknown = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
+        let help = words.iter().position(|word| word == "help");
+        words.remove(help.filter(|_| unknown.as_deref() == Some("help")).ok_or(error)?);
         words.push("--help".into());
-    }
-    words
+        parse(&words)
+    });
+    A::from_arg_matches(&matches?)
 }
 
 /// Removes variables without a value. Scripts and Compose files leave them where there is nothing to set, but

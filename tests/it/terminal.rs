@@ -63,7 +63,7 @@ fn the_words_of_other_tools_are_understood() {
     let cluster = with_volume();
     let name = "a-volume-with-a-long-name";
     let help = |words: &[&str]| run(&binary("torusctl"), words, BOUND).success().stdout;
-    assert_eq!(help(&["help"]), help(&["--help"]));
+    assert_eq!(help(&["--json", "help"]), help(&["--help"]));
     assert_eq!(help(&["help", "volume", "create"]), help(&["volume", "create", "--help"]));
     assert_eq!(help(&["volume", "help"]), help(&["volume", "--help"]));
     assert_refused(&cluster.ctl_line("volume info help"), FAILURE, "help");

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::caller;
 use torus_client::name::Source;
@@ -16,13 +17,11 @@ use torus_client::{Code, Failure};
 use torus_frontend::attach::detach;
 use torus_frontend::attach::list::{Attached, attached};
 use torus_host::mounts;
-use torus_metadata::Volume;
+use torus_metadata::{Queries, Volume};
 
 use super::service::{self, Service};
 use crate::system::{self, cannot, fstab, run, signatures};
 
-/// `torus.rules` links the devices here.
-const DEVICES: &str = "/dev/torus";
 /// The boot does not wait for the cluster, and systemd mounts the volume whenever that answers (systemd.mount(5)).
 const OPTIONS: &str = "_netdev,nofail,x-systemd.device-timeout=infinity,discard,noatime";
 
@@ -46,47 +45,69 @@ pub(super) async fn mount(
 async fn mount_volume(cluster: &Cluster, name: &str, folder: &Path) -> Result<String, Failure> {
     service::check_installed()?;
     fstab::check_writable()?;
-    let volume = cluster.volume(name).await?;
-    let (name, service) = (&volume.name, Service::of(&volume.name));
+    let name = &cluster.volume(name).await?.name;
+    let (service, daemons) = (Service::of(name), daemons(cluster).await?);
     let is_listed = is_listed(&fstab::read()?, name, folder)?;
-    let (disk, was_active) = (find(name)?, service.is_active()?);
-    let is_mounted = disk.as_ref().is_some_and(|it| it.mounts.iter().any(|it| folder == it));
+    let device = Path::new(fstab::VOLUMES).join(name);
+    let is_mounted = find(name)?.is_some_and(|it| it.mounts.iter().any(|it| folder == it));
+    let mut text = String::new();
     if !is_mounted {
         check_empty(folder)?;
-    }
-    if !was_active {
-        service::check_key(&volume)?;
-        check_free(&volume, disk.as_ref())?;
-    }
-
-    service.start()?;
-    let device = Path::new(DEVICES).join(name);
-    let mut text = String::new();
-    let prepared = file_system(&device).and_then(|found| match found {
-        Some(kind) => Ok(kind),
-        None => {
-            format(&volume, &device)?;
-            text = format!("Formatted the new volume {name} with ext4.\n");
-            Ok("ext4".to_owned())
+        // Only a closed volume shows whether it has data. Another one may also have had this name.
+        if service.is_active()? {
+            detach(name, false).await?;
+            service.stop()?;
         }
-    });
-    let mounted = prepared.and_then(|kind| {
-        if !is_mounted {
-            mount_at(&device, folder, "discard,noatime")?;
+    }
+    let before = cluster.volume(name).await?;
+    if !service.is_active()? {
+        service::check_key(&before)?;
+        check_free(&before, find(name)?.as_ref())?;
+        service.start()?;
+    }
+    let mounting = async {
+        let kind = match file_system(&device)? {
+            Some(kind) => kind,
+            None => {
+                format(&before, &cluster.volume(name).await?, &device)?;
+                text = format!("Formatted the new volume {name} with ext4.\n");
+                "ext4".to_owned()
+            }
+        };
+        // systemd mounts it by itself if it is listed.
+        if !fstab::is_mounted(folder)? {
+            fs::create_dir_all(folder).map_err(cannot("create", folder))?;
+            set_immutable(folder, true);
+            mount_at(&device, folder, "discard,noatime")
+                .inspect_err(|_| set_immutable(folder, false))?;
         }
-        Ok(kind)
-    });
-    if mounted.is_err() && !was_active {
+        Ok::<_, Failure>(kind)
+    };
+    let mounted = mounting.await;
+    if mounted.is_err() && !is_mounted {
         service.stop()?;
     }
-    let kind = mounted?;
-    service.enable()?;
+    let (kind, point) = (mounted?, fstab::field(&folder.to_string_lossy()));
+    service.enable(&daemons)?;
     if !is_listed {
-        let point = fstab::field(&folder.to_string_lossy());
         fstab::add(&format!("{} {point} {kind} {OPTIONS} 0 0", device.display()))?;
     }
     run("systemctl", ["daemon-reload"])?;
     Ok(format!("{text}Volume {name} is mounted on {}, now and at every boot.\n", folder.display()))
+}
+
+/// At boot, programs may start before the volume is mounted. Their writes to the bare folder must fail, or the mount would hide
+/// them. Not every file system has this attribute (chattr(1)).
+fn set_immutable(folder: &Path, is_immutable: bool) {
+    let _ = system::output("chattr", [Path::new(if is_immutable { "+i" } else { "-i" }), folder]);
+}
+
+/// Those that were named, and the voters.
+async fn daemons(cluster: &Cluster) -> Result<Vec<Address>, Failure> {
+    let members = cluster.query(Queries::group).await?.members;
+    let voters = members.iter().filter(|it| it.votes).filter_map(|it| it.address.parse().ok());
+    let others = voters.filter(|it| !cluster.addresses.contains(it));
+    Ok(cluster.addresses.iter().cloned().chain(others).collect())
 }
 
 async fn mount_snapshot(name: &str, folder: &Path) -> Result<String, Failure> {
@@ -99,6 +120,7 @@ async fn mount_snapshot(name: &str, folder: &Path) -> Result<String, Failure> {
         };
     }
     check_empty(folder)?;
+    fs::create_dir_all(folder).map_err(cannot("create", folder))?;
     let device = attach_with_scratch(name)?;
     let mounted = file_system(&device).and_then(|kind| match kind.as_deref() {
         None => Err(Failure::new(Code::WrongState, format!("{name} has no file system"))),
@@ -127,7 +149,7 @@ fn attach_with_scratch(name: &str) -> Result<PathBuf, Failure> {
 
 /// Undoes [`mount`], for the volume or snapshot with this name or folder. It keeps its data.
 pub(super) async fn unmount(target: &str) -> Result<String, Failure> {
-    let listed = listed(&fstab::read()?);
+    let listed = fstab::volumes(&fstab::read()?);
     let disks = attached()?;
     let mounted = disks.iter().flat_map(|it| it.mounts.iter().map(|point| (&it.volume, point)));
     let mut all = Vec::from_iter(mounted.map(|(name, point)| (name.clone(), PathBuf::from(point))));
@@ -142,17 +164,20 @@ pub(super) async fn unmount(target: &str) -> Result<String, Failure> {
     for point in disks.iter().filter(|it| it.volume == *name).flat_map(|it| it.mounts.iter().rev())
     {
         run("umount", [point]).map_err(|failure| {
-            failure.with_hint(format!("leave {point}, and end the programs that use it"))
+            Failure::new(Code::InUse, failure.line().trim_end_matches('.').to_owned())
+                .with_hint(format!("leave {point}, and end the programs that use it"))
         })?;
     }
+    // This fails if a container still has it mounted. Its service must then go on.
+    if find(name)?.is_some() {
+        detach(name, false).await?;
+    }
     for (_, point) in listed.iter().filter(|it| it.0 == *name) {
+        set_immutable(point, false);
         fstab::remove(point)?;
     }
     if matches!(name.parse()?, Source::Volume(_)) && service::check_installed().is_ok() {
         Service::of(name).remove()?;
-    }
-    if find(name)?.is_some() {
-        detach(name, false).await?;
     }
     Ok(format!("{name} is no longer mounted on this host. It keeps its data.\n"))
 }
@@ -174,17 +199,9 @@ fn find(name: &str) -> Result<Option<Attached>, Failure> {
     Ok(attached()?.into_iter().find(|disk| disk.volume == name))
 }
 
-/// The volumes in `/etc/fstab`, with their folders.
-fn listed(table: &[u8]) -> Vec<(String, PathBuf)> {
-    let volume = |line: Vec<PathBuf>| {
-        Some((line.first()?.strip_prefix(DEVICES).ok()?.to_str()?.to_owned(), line.get(1)?.clone()))
-    };
-    mounts::table_lines(table).filter_map(volume).collect()
-}
-
 /// Whether `/etc/fstab` has this mount. Fails if it has another for the volume or for the folder.
 fn is_listed(table: &[u8], name: &str, folder: &Path) -> Result<bool, Failure> {
-    match listed(table).into_iter().find(|it| it.0 == name) {
+    match fstab::volumes(table).into_iter().find(|it| it.0 == name) {
         Some((_, point)) if point == folder => Ok(true),
         Some((_, point)) => {
             Err(Failure::new(Code::InUse, format!("volume {name} belongs on {}", point.display()))
@@ -248,10 +265,15 @@ fn file_system(device: &Path) -> Result<Option<String>, Failure> {
     }
 }
 
-/// `volume` is as it was before it was attached. The lack of a signature does not show that it is empty.
-fn format(volume: &Volume, device: &Path) -> Result<(), Failure> {
-    if !is_blank(volume) {
-        let name = &volume.name;
+/// The lack of a signature does not show that a volume is empty. It must have been so `before` it was attached, and nobody else
+/// may have opened it since.
+fn format(before: &Volume, now: &Volume, device: &Path) -> Result<(), Failure> {
+    let name = &before.name;
+    if (now.id, now.epoch.0) != (before.id, before.epoch.0 + 1) {
+        let why = format!("volume {name} was opened by another program meanwhile");
+        return Err(Failure::new(Code::Conflict, why).with_hint("repeat the command"));
+    }
+    if !is_blank(before) {
         let why = format!("volume {name} has no file system, but may have other data");
         return Err(Failure::new(Code::Unsafe, why).with_hint(format!(
             "to erase that, run 'sudo systemctl start torusblk@{name}' and 'sudo mkfs.ext4 {}', and repeat the command",
@@ -273,7 +295,6 @@ fn is_blank(volume: &Volume) -> bool {
 }
 
 fn mount_at(device: &Path, folder: &Path, options: &str) -> Result<(), Failure> {
-    fs::create_dir_all(folder).map_err(cannot("create", folder))?;
     run("mount", [Path::new("-o"), Path::new(options), device, folder]).map(drop)
 }
 

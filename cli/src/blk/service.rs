@@ -3,12 +3,13 @@
 use std::env;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use torus_client::address::Address;
 use torus_client::{Code, Failure};
 use torus_metadata::Volume;
 
-use crate::system::{cannot, lack_of, last_error, output, run};
+use crate::system::{cannot, delete, lack_of, last_error, output, run, write};
 
 /// Its `EnvironmentFile=`.
 pub(super) const ENVIRONMENT: &str = "/etc/default/torus";
@@ -79,15 +80,27 @@ impl Service {
         self.systemctl("stop")
     }
 
-    pub(super) fn enable(&self) -> Result<(), Failure> {
+    /// It also gets the addresses of these daemons, as the disk of the local one may be dead at a later boot. The environment
+    /// file overrides them (systemd.exec(5)).
+    pub(super) fn enable(&self, daemons: &[Address]) -> Result<(), Failure> {
+        let list = Vec::from_iter(daemons.iter().map(Address::as_str)).join(",").replace('%', "%%");
+        let text = format!(
+            "# Written by 'torusblk mount'.\n[Service]\nEnvironment=TORUS_CLUSTER={list}\n"
+        );
+        write(&self.drop_in_file(), text).map_err(cannot("write", &self.drop_in_file()))?;
         self.systemctl("enable")
     }
 
     /// Stops it for good.
     pub(super) fn remove(&self) -> Result<(), Failure> {
         self.systemctl("disable")?;
+        delete(&self.drop_in_file())?;
         run("systemctl", ["daemon-reload"])?;
         self.stop()
+    }
+
+    fn drop_in_file(&self) -> PathBuf {
+        PathBuf::from(format!("/etc/systemd/system/{}.d/50-torus-mount.conf", self.0))
     }
 
     fn systemctl(&self, verb: &str) -> Result<(), Failure> {

@@ -58,7 +58,7 @@ use super::dry_run::DryRun;
     after_help = "PEER in a command is the ID or the address of a peer, as 'torusctl peer list' shows them."
 )]
 pub struct Arguments {
-    /// Peers of the cluster; one that answers is enough
+    /// Hosts of the cluster; one that answers is enough
     #[arg(
         short = 'C',
         long,
@@ -76,7 +76,7 @@ pub struct Arguments {
     /// Print JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Read what one peer knows, which may be old; works without a majority
+    /// Read what one daemon knows, which may be old; works without a majority
     #[arg(long, global = true)]
     pub(crate) stale: bool,
     /// Only for an error message: CoreOS Torus needed etcd.
@@ -157,7 +157,7 @@ pub(crate) enum Command {
     Health,
     /// Show the usable, used and free space; quick even while hosts are down
     Space(SpaceArguments),
-    /// Show the busiest volumes and the peers, and update the screen
+    /// Show the busiest volumes and the disks, and update the screen
     Top(LabelFilter),
     /// Print the requests, throughput and latency of volumes
     Iostat(IostatArguments),
@@ -176,9 +176,9 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TIME", value_parser = duration)]
         ttl: Option<Duration>,
     },
-    /// Wait until the cluster is healthy and every block has all its copies
+    /// Wait until the cluster is healthy and all data has all its copies
     Wait(WaitArguments),
-    /// Add, drain, remove and list peers, the daemons of the cluster
+    /// Add, drain, remove and list peers: each disk has a daemon, called a peer
     #[command(subcommand)]
     Peer(PeerCommand),
     /// Create a cluster on this host, join or leave one, and list its hosts
@@ -202,12 +202,12 @@ pub(crate) enum Command {
     /// Turn restored or promoted volumes into claims of Kubernetes
     #[command(subcommand)]
     Kubernetes(KubernetesCommand),
-    /// Set how blocks are rebuilt and what new volumes get, and begin or end maintenance
+    /// Set how lost copies are rebuilt and what new volumes get, and begin or end maintenance
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Verify the copies of all blocks now, and repair damaged ones
+    /// Verify all copies now, and repair damaged ones
     ///
-    /// Peers also do this by themselves, so that each copy is verified every two weeks.
+    /// Hosts also do this by themselves, so that each copy is verified every two weeks.
     Scrub {
         /// Only the copies on these peers
         #[arg(value_name = "PEER")]
@@ -224,7 +224,7 @@ pub(crate) enum Command {
     /// Back up and restore the metadata of the cluster
     #[command(subcommand)]
     Metadata(MetadataCommand),
-    /// Create tokens, which new peers need to join
+    /// Create tokens, with which daemons that are started by hand join
     #[command(subcommand)]
     Token(TokenCommand),
     /// Allow a program or a person to use some volumes, or to operate the cluster
@@ -238,7 +238,7 @@ pub(crate) enum Command {
     Authority(AuthorityCommand),
     /// Show the audit trail of changes by users; by default the last thousand
     Audit(AuditArguments),
-    /// Restart the metadata from one peer when most peers are lost for good
+    /// Restart the cluster from one host when most hosts are lost for good
     Recover(RecoverArguments),
     /// Set the number of copies, and inspect the ring, which places blocks on peers
     #[command(subcommand)]

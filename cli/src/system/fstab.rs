@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, access};
 use torus_client::Failure;
@@ -11,6 +11,8 @@ use torus_host::mounts;
 use super::{cannot, write};
 
 pub(crate) const FSTAB: &str = "/etc/fstab";
+/// `torus.rules` links the devices of volumes here.
+pub(crate) const VOLUMES: &str = "/dev/torus";
 
 /// Fails if the table cannot be replaced, as on a host whose `/etc` is read-only.
 pub(crate) fn check_writable() -> Result<(), Failure> {
@@ -30,6 +32,14 @@ pub(crate) fn read() -> Result<Vec<u8>, Failure> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         read => read.map_err(cannot("read", Path::new(FSTAB))),
     }
+}
+
+/// The volumes in the table, with their folders.
+pub(crate) fn volumes(table: &[u8]) -> Vec<(String, PathBuf)> {
+    let volume = |line: Vec<PathBuf>| {
+        Some((line.first()?.strip_prefix(VOLUMES).ok()?.to_str()?.to_owned(), line.get(1)?.clone()))
+    };
+    mounts::table_lines(table).filter_map(volume).collect()
 }
 
 pub(crate) fn add(line: &str) -> Result<(), Failure> {

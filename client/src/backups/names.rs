@@ -8,9 +8,10 @@ use crate::clock::moment;
 use crate::volumes::selection::{is_pattern, matches};
 use crate::{Code, Failure};
 
-/// The two parts of `VOLUME@DATE`. The name of a backup has no dash in that place.
+/// The two parts of `VOLUME@DATE`. The name of a backup is no time, and has no dash in that place.
 fn dated(name: &str) -> Option<(&str, &str)> {
-    name.split_once('@').filter(|(_, date)| date.as_bytes().get(4) == Some(&b'-'))
+    name.split_once('@')
+        .filter(|(_, date)| date.as_bytes().get(4) == Some(&b'-') || moment(date).is_ok())
 }
 
 pub(super) fn are_exact(names: &[String]) -> bool {

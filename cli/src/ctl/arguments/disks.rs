@@ -65,7 +65,7 @@ pub(crate) struct NewHost {
     #[arg(value_name = "DEVICE|DIR")]
     pub(crate) disk: PathBuf,
     /// The IP address or name by which other hosts reach this one [default: the one that it uses for them]
-    #[arg(long, value_name = "HOST[:PORT]")]
+    #[arg(long, value_name = "HOST")]
     pub(crate) address: Option<Address>,
     /// Space to use [default: 80% of the disk, or half of what is free on the system's disk]
     #[arg(long, value_name = "SIZE")]

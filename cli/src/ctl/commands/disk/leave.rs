@@ -34,23 +34,17 @@ pub(super) async fn remove(
     Ok(report(disk, None, to_do, DiskChange::default()))
 }
 
-/// Removes all disks of this host. Their blocks move only once. Returns what is left to do.
+/// Removes the peers of all disks of this host. Their blocks move only once. Returns for each disk whether it was up.
 pub(super) async fn remove_all(
     host: &Host,
     session: &Session,
     loss: Loss,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<bool>, Failure> {
     let (names, are_up) = probe_all(host, session, loss).await?;
     if !names.is_empty() {
         leave::remove(&session.cluster, &names, loss.into(), &Progress::idle()).await?;
     }
-    let mut to_do = Vec::new();
-    for (disk, is_up) in host.disks.iter().zip(are_up) {
-        to_do.extend(check_forgotten(session, disk, is_up).await?);
-        to_do.extend(unmount(disk, is_up)?);
-        disk.service.remove()?;
-    }
-    Ok(to_do)
+    Ok(are_up)
 }
 
 /// Fails if [`remove_all`] would be refused now. It changes nothing.
@@ -194,7 +188,7 @@ fn name_of(peer: &Daemon) -> Result<PeerName, Failure> {
 
 /// A removed peer stays listed while the log of a volume may end on it. If it works, it must keep running until
 /// then. Returns what is left to do for a failed one.
-async fn check_forgotten(
+pub(super) async fn check_forgotten(
     session: &Session,
     disk: &Disk,
     is_up: bool,
@@ -217,7 +211,7 @@ async fn check_forgotten(
 
 /// Releases a disk that `disk add` has mounted, and returns what is left to do. Its service is removed later, because a
 /// repeated command finds the disk by that.
-fn unmount(disk: &Disk, is_up: bool) -> Result<Option<String>, Failure> {
+pub(super) fn unmount(disk: &Disk, is_up: bool) -> Result<Option<String>, Failure> {
     if !fstab::is_own(&disk.dir) {
         return Ok(None);
     }

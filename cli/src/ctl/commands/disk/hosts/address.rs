@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::lookup_host;
-use torus_client::address::Address;
+use torus_client::address::{Address, DEFAULT_PORT};
 use torus_client::{Code, Failure};
 
 use super::super::host::{Disk, Host};
@@ -46,9 +46,12 @@ pub(super) async fn assign(
     given: Option<&Address>,
     others: &[Address],
 ) -> Result<Option<String>, Failure> {
+    if given.is_some_and(|it| it.port() != DEFAULT_PORT) {
+        return Err(Failure::usage("--address takes no port: a free one is chosen"));
+    }
     let interfaces: Vec<Interface> = ip("address show up scope global")?;
     let address = match given.or(host.config.address()) {
-        Some(address) => address.clone(),
+        Some(address) => address.with_port(host.config.ports().peer),
         None => {
             let route = route_to(others).await?;
             let found = choose(&interfaces, route.as_ref()).map_err(|why| {

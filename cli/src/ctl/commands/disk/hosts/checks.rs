@@ -10,19 +10,33 @@ use tokio::time::timeout;
 use torus_client::address::Address;
 use torus_client::clock::{contradiction, now_ms, utc};
 use torus_client::{Code, Failure};
+use torus_host::mounts;
 use torus_metadata::AdminClient;
 
 use super::super::access::Session;
 use super::super::host::Host;
 use super::super::ports;
-use crate::system::has_nbd_driver;
+use crate::system::{fstab, has_nbd_driver};
 
 /// Time for the other hosts to connect. TCP repeats its first packet after 1 s and 3 s (RFC 6298).
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fails if a service that is in no cluster has another data directory. It may only lack its disk.
+/// Fails if the folder belongs on a disk that is not mounted.
+pub(super) fn mounted(dir: &Path) -> Result<(), Failure> {
+    for point in mounts::listed_points(&fstab::read()?).filter(|point| dir.starts_with(point)) {
+        if !fstab::is_mounted(&point)? {
+            let why = format!("/etc/fstab lists {}, but it is not mounted", point.display());
+            return Err(Failure::new(Code::WrongState, why).with_hint("mount it first"));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if there is a service without a cluster, unless an interrupted command has started it in `dir`. It may only lack its disk.
 pub(super) fn no_stray_daemon(host: &Host, dir: &Path) -> Result<(), Failure> {
-    let Some(disk) = host.disks.iter().find(|it| it.peer.is_none() && it.dir != dir) else {
+    let Some(disk) =
+        host.disks.iter().find(|it| it.peer.is_none() && (it.dir != dir || it.identity.is_none()))
+    else {
         return Ok(());
     };
     let (service, dir) = (disk.service, disk.dir.display());

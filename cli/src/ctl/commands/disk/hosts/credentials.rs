@@ -56,14 +56,23 @@ pub(super) async fn for_user(cluster: &Cluster, signer: &Authority) -> Result<Pa
     Ok(file)
 }
 
-/// Ends those of the services, unless an admin has put others there, which more hosts may use.
+/// The volumes that [`revoke`] would cut off.
+pub(super) async fn open_volumes(cluster: &Cluster) -> Result<Vec<String>, Failure> {
+    let Some(id) = own(cluster).await? else { return Ok(Vec::new()) };
+    Ok(users::open_volumes(cluster, &id).await?.1)
+}
+
+/// Ends those of the services.
 pub(super) async fn revoke(cluster: &Cluster) -> Result<(), Failure> {
+    let Some(id) = own(cluster).await? else { return Ok(()) };
+    users::revoke(cluster, &id).await?;
+    fs::remove_file(FILE).map_err(cannot("delete", Path::new(FILE)))
+}
+
+/// The ID of those of the services, unless an admin has put others there, which more hosts may use.
+async fn own(cluster: &Cluster) -> Result<Option<String>, Failure> {
     let own = User::new(Name::from_text(&host_name()), Role::Operator);
-    if let Some((id, _)) = listed(cluster).await?.filter(|(_, user)| *user == own) {
-        users::revoke(cluster, &id.to_string()).await?;
-        fs::remove_file(FILE).map_err(cannot("delete", Path::new(FILE)))?;
-    }
-    Ok(())
+    Ok(listed(cluster).await?.filter(|(_, user)| *user == own).map(|(id, _)| id.to_string()))
 }
 
 /// The ID and the user of the credentials of the services, if this cluster accepts them.

@@ -11,12 +11,11 @@ use torus_client::metadata::Metadata;
 use torus_client::peer_name::PeerName;
 use torus_client::peers::add;
 use torus_client::size::{Bytes, StoreSize};
-use torus_client::status::hosts::Hosts;
 use torus_client::text::count;
 use torus_client::users::console;
 use torus_client::{Code, Failure};
 use torus_dial::Authority;
-use torus_metadata::{InitOptions, RingKind};
+use torus_metadata::{Domains, InitOptions, RingKind};
 
 use super::super::access::{self, Session};
 use super::super::directory::{self, Content, KEY_FILE, Mount};
@@ -110,6 +109,9 @@ fn first_disk(arguments: &NewHost) -> Result<(Target, NewDisk), Failure> {
     let mut new = NewDisk { size, class, shared: false, wipe, yes, token_file: None };
     let target = Target::of(&arguments.disk, &new)?;
     let root = Path::new("/");
+    if let Target::Directory(dir) = &target {
+        checks::mounted(dir)?;
+    }
     if let Target::Directory(dir) = &target
         && directory::content(dir)? == Content::Unused
         && Mount::of(directory::nearest(dir))?.number == Mount::of(root)?.number
@@ -169,7 +171,7 @@ async fn finish(
     plan.start().await?;
     let added = add::host(cluster, &PeerName::Address(daemon.address.clone())).await?;
     let disk = daemon.report(session).await?;
-    to_do.extend(added.shortage.into_iter().chain(disk.to_do).chain(checks::nbd_driver()));
+    to_do.extend(disk.to_do.into_iter().chain(checks::nbd_driver()));
 
     let file = daemon.dir.join(KEY_FILE);
     let signer = secret_file::read_authorities(&file).map_err(cannot("read", &file))?.remove(0);
@@ -177,7 +179,8 @@ async fn finish(
     let credentials = credentials::for_user(cluster, &signer).await?.display().to_string();
 
     let metadata = Metadata::without_volumes(cluster).await?;
-    let (hosts, replication) = (Hosts::of(&metadata).storing().len(), added.ring.replication);
+    let (ring, replication) = (&added.ring, added.ring.replication);
+    let hosts = Domains::of(ring).hosts(&Vec::from_iter(ring.members.iter().map(|it| it.peer)));
     let peer = metadata.peers.iter().rfind(|peer| peer.address == daemon.address.as_str());
     let size = peer.map_or(0, |it| it.size_blocks * u64::from(metadata.global.block_size));
     let host = daemon.address.host().to_owned();
@@ -188,6 +191,11 @@ async fn finish(
         count(hosts, "host"),
         count(replication, "copy"),
     );
+    let possible = hosts.min(3);
+    to_do.extend(added.shortage.clone().or_else(|| {
+        let task = format!("run 'torusctl ring set-replication {possible}' for {possible} copies");
+        ((replication as usize) < possible).then_some(task)
+    }));
     if metadata.group.members.len() == 2 {
         to_do.push("add a third host: with two, volumes stop while one of them is down".to_owned());
     }
