@@ -91,7 +91,7 @@ test-hosts: build
 	@tests/scripts/hosts
 
 test-docs: package
-	@tests/setup test test-kernel
+	@tests/setup test test-kernel test-package
 	@tests/scripts/docs $(CARGO_TARGET_DIR)/package/torus_*.deb
 
 test-fresh:
