@@ -7,8 +7,9 @@ use std::error::Error;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, from_value};
+use torus_backup::DayStart;
 use torus_client::Failure;
-use torus_client::backups::schedules::{NewSchedule, NewSchedules, day_start};
+use torus_client::backups::schedules::{NewSchedule, NewSchedules, changed_day_start};
 use torus_client::peer_name::PeerName;
 use torus_client::size::Bytes;
 use torus_client::volumes::settings::{Json, Setting, TABLE, removal};
@@ -171,25 +172,41 @@ inputs! {
         backups: Patch<String>,
         /// By default, the only one.
         store: Option<String>,
-        /// When days begin, like `02:30 Europe/Berlin`.
+        /// When days begin, like `02:30`, or with the zone, like `02:30 Europe/Berlin`.
         at: Option<String>,
+        /// The zone of `at`, like `Europe/Berlin`. By default, a schedule keeps its zone, and a new one has UTC.
+        time_zone: Option<String>,
+        /// Other volumes that get these schedules too, and are taken at the same instant. Only for a volume that exists.
+        #[serde(default)]
+        pub(crate) together: Vec<Name>,
     }
 }
 
 impl Schedules {
-    /// `null` is what a field with that value stands for.
-    pub(crate) fn parse(self, null: Option<&NewSchedule>) -> Result<NewSchedules, Failure> {
-        let parse = |field: Patch<String>| match field {
+    /// `null` is what a field with that value stands for. The time of day is that of a new schedule.
+    pub(crate) fn parse(&self, null: Option<&NewSchedule>) -> Result<NewSchedules, Failure> {
+        if !self.together.is_empty() {
+            let why = "only the schedules of a volume that exists can have `together`";
+            return Err(Failure::usage(why).in_field("together"));
+        }
+        let parse = |field: &Patch<String>, name| match field {
             Patch::Missing => Ok(None),
             Patch::Null => Ok(null.cloned()),
-            Patch::Value(text) => text.parse().map(Some).map_err(Failure::usage),
+            Patch::Value(text) => {
+                text.parse().map(Some).map_err(|why| Failure::usage(why).in_field(name))
+            }
         };
         Ok(NewSchedules {
-            day_start: self.at.as_deref().map(day_start).transpose().map_err(Failure::usage)?,
-            snapshots: parse(self.snapshots)?,
-            backups: parse(self.backups)?,
-            store: self.store,
+            day_start: self.day_start(None)?,
+            snapshots: parse(&self.snapshots, "snapshots")?,
+            backups: parse(&self.backups, "backups")?,
+            store: self.store.clone(),
         })
+    }
+
+    /// For a schedule whose days have begun at `former`.
+    pub(crate) fn day_start(&self, former: Option<&DayStart>) -> Result<Option<DayStart>, Failure> {
+        changed_day_start(former, self.at.as_deref(), self.time_zone.as_deref())
     }
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use torus_client::records::to_json;
 use torus_client::{Code, Failure};
+use torus_metadata::Refusal;
 use uuid::Uuid;
 
 #[derive(Clone, Debug, Encode, Decode)]
@@ -31,6 +32,12 @@ pub(crate) struct Error {
     error: String,
     /// What to do.
     hint: Option<String>,
+    /// The field of the body whose value is refused, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    field: Option<String>,
+    /// The line with the commands and options of `torusctl`, where `error` names requests and fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    torusctl_error: Option<String>,
 }
 
 impl Reply {
@@ -41,8 +48,12 @@ impl Reply {
     /// Changes the texts of its error, if it is one.
     pub(crate) fn with_error(self, reword: impl Fn(&str) -> String) -> Self {
         let error = (self.status >= 400).then(|| serde_json::from_str(&self.json).ok());
-        let Some(Error { code, error, hint }) = error.flatten() else { return self };
-        let error = Error { code, error: reword(&error), hint: hint.as_deref().map(&reword) };
+        let Some(Error { code, error: line, hint, field, .. }) = error.flatten() else {
+            return self;
+        };
+        let (error, hint) = (reword(&line), hint.as_deref().map(&reword));
+        let torusctl_error = (line != error).then_some(line);
+        let error = Error { code, error, hint, field, torusctl_error };
         Self { json: to_json(error).to_string(), ..self }
     }
 
@@ -65,8 +76,18 @@ impl From<Failure> for Reply {
             code: failure.code().to_string(),
             error: failure.line(),
             hint: failure.hint().map(str::to_owned),
+            field: field_of(&failure).map(str::to_owned),
+            torusctl_error: None,
         };
         Self { status: failure.code().http(), json: to_json(error).to_string(), version: None }
+    }
+}
+
+fn field_of(failure: &Failure) -> Option<&'static str> {
+    match failure.cause() {
+        Some(Refusal::CodeTooWide { .. }) => Some("cold_code"),
+        Some(Refusal::HomeLacksDisk { .. }) => Some("home"),
+        _ => failure.field(),
     }
 }
 

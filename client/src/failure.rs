@@ -28,6 +28,7 @@ struct Described {
     code: Code,
     message: String,
     hint: Option<String>,
+    field: Option<&'static str>,
     /// The failure that this one describes. The message includes it.
     original: Option<Failure>,
 }
@@ -35,7 +36,8 @@ struct Described {
 impl Failure {
     /// A failure of a known kind.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self::failed(Described { code, message: message.into(), hint: None, original: None })
+        let message = message.into();
+        Self::failed(Described { code, message, hint: None, field: None, original: None })
     }
 
     /// An error because of invalid arguments.
@@ -50,17 +52,23 @@ impl Failure {
 
     /// Says what to do. An earlier hint becomes a part of the message.
     pub fn with_hint(self, hint: impl Into<String>) -> Self {
-        let message = self.line();
-        self.describe(message, Some(hint.into()))
+        let (message, field) = (self.line(), self.field());
+        self.describe(message, Some(hint.into()), field)
+    }
+
+    /// Says which field of a request has the value that is refused.
+    pub fn in_field(self, field: &'static str) -> Self {
+        let (message, hint) = (self.message(), self.hint().map(str::to_owned));
+        self.describe(message, hint, Some(field))
     }
 
     /// Says which step has failed, before the message. That is a failure of the whole operation, also if the request of the step
     /// was invalid.
     pub fn context(self, step: impl fmt::Display) -> Self {
         let message = self.message();
-        let hint = self.hint().map(str::to_owned);
+        let (hint, field) = (self.hint().map(str::to_owned), self.field());
         let (Self::Usage(error) | Self::Failed(error)) =
-            self.describe(format!("{step}: {message}"), hint);
+            self.describe(format!("{step}: {message}"), hint, field);
         Self::Failed(error)
     }
 
@@ -83,6 +91,11 @@ impl Failure {
     /// What to do, if that is known apart from the message.
     pub fn hint(&self) -> Option<&str> {
         self.described()?.hint.as_deref()
+    }
+
+    /// What [`in_field`](Self::in_field) has said.
+    pub fn field(&self) -> Option<&'static str> {
+        self.described()?.field
     }
 
     /// The [line](Self::line) without the hint.
@@ -110,9 +123,15 @@ impl Failure {
         self.error().downcast_ref()
     }
 
-    fn describe(self, message: String, hint: Option<String>) -> Self {
+    fn describe(self, message: String, hint: Option<String>, field: Option<&'static str>) -> Self {
         let variant = if matches!(self, Self::Usage(_)) { Self::Usage } else { Self::Failed };
-        variant(Box::new(Described { code: self.code(), message, hint, original: Some(self) }))
+        variant(Box::new(Described {
+            code: self.code(),
+            message,
+            hint,
+            field,
+            original: Some(self),
+        }))
     }
 }
 

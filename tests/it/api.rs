@@ -6,7 +6,7 @@ mod operations;
 use std::time::Duration;
 
 use expect_test::expect_file;
-use serde_json::Value;
+use serde_json::{Value, json};
 use torus_tests::{Cluster, ClusterOptions, run, tool, wait_until};
 
 use crate::monitoring::{http_port, single};
@@ -202,6 +202,57 @@ fn a_volume_is_created_with_its_schedules_or_not_at_all() {
     let (_, answer) =
         send(port, &[&root], r#"PATCH /volumes/db/schedules {"snapshots": "daily:1"}"#);
     assert_eq!(warning_codes(&answer), ["left-group"], "{answer}");
+    let again =
+        r#"PATCH /volumes/db/schedules {"snapshots": "daily:1", "together": ["wal", "db"]}"#;
+    assert_eq!(done(port, &root, again)["volumes"][0]["together"], json!(["wal"]));
+    assert_eq!(create(r#"{"snapshots": "daily:7", "together": ["wal"]}"#), 400);
+}
+
+#[test]
+fn a_schedule_keeps_the_time_or_the_zone_that_a_change_leaves_out() {
+    let mut cluster = single();
+    let (port, root) = (http_port(&mut cluster, 0), login(&cluster, "boss", "--role admin"));
+    cluster.create_volume("db", "8MiB");
+    let script = [
+        (r#", "at": "01:00""#, "01:00 UTC"),
+        (r#", "at": "02:30", "time_zone": "Asia/Tokyo""#, "02:30 Asia/Tokyo"),
+        (r#", "at": "03:00""#, "03:00 Asia/Tokyo"),
+        ("", "03:00 Asia/Tokyo"),
+        (r#", "time_zone": "Europe/Berlin""#, "03:00 Europe/Berlin"),
+        (r#", "at": "04:00 UTC""#, "04:00 UTC"),
+    ];
+    for (path, list) in [("/volumes/db/schedules", "volumes"), ("/schedules", "defaults")] {
+        for (fields, expected) in script {
+            let request = format!(r#"PATCH {path} {{"snapshots": "daily:7"{fields}}}"#);
+            let answer = done(port, &root, &request);
+            let shown = ["at", "time_zone"].map(|it| answer[list][0][it].as_str().unwrap());
+            assert_eq!(shown.join(" "), expected, "{request}");
+        }
+    }
+}
+
+#[test]
+fn an_error_names_its_field_and_keeps_the_words_of_torusctl() {
+    let mut cluster = single();
+    let (port, root) = (http_port(&mut cluster, 0), login(&cluster, "boss", "--role admin"));
+    cluster.create_volume("db", "8MiB");
+    let script = [
+        (r#"POST /volumes {"name": "a", "size": "20"}"#, "size"),
+        (r#"POST /volumes {"name": "a", "size": 0}"#, "size"),
+        (r#"POST /volumes {"name": "a:b", "size": "8MiB"}"#, "name"),
+        (r#"PATCH /volumes/db {"cold_code": "4+2"}"#, "cold_code"),
+        (r#"PATCH /volumes/db {"home": "nowhere"}"#, "home"),
+        (r#"PATCH /schedules {"snapshots": "often"}"#, "snapshots"),
+        (r#"PATCH /schedules {"snapshots": "daily:1", "at": "25:00"}"#, "at"),
+        (r#"PATCH /schedules {"snapshots": "daily:1", "time_zone": "Moon"}"#, "time_zone"),
+        (r#"PATCH /schedules {"at": "01:00 UTC", "time_zone": "UTC"}"#, "time_zone"),
+    ];
+    for (request, field) in script {
+        let (_, error) = send(port, &[&root], request);
+        assert_eq!(error["field"], field, "{request}: {error}");
+    }
+    let (_, missing) = send(port, &[&root], "GET /volumes/web");
+    assert!(missing["torusctl_error"].as_str().unwrap().contains("'torusctl volume list'"));
 }
 
 #[test]

@@ -112,22 +112,34 @@ async fn by_store(
     Ok(wanted)
 }
 
-async fn set(call: &Call, path: OfVolume, body: Schedules) -> Result<ScheduleChange, Failure> {
-    let (cluster, volumes) = (&call.cluster, [path.find(call).await?]);
+async fn set(call: &Call, path: OfVolume, mut body: Schedules) -> Result<ScheduleChange, Failure> {
+    let (cluster, mut volumes) = (&call.cluster, vec![path.find(call).await?]);
+    for name in std::mem::take(&mut body.together) {
+        let other = cluster.volume(&name.0).await.map_err(|it| it.in_field("together"))?;
+        if volumes.iter().all(|it| it.id != other.id) {
+            volumes.push(other);
+        }
+    }
     let given = body.parse(call.is_merge_patch.then_some(&NewSchedule::Default))?;
-    let (mut warnings, start) = (Vec::from_iter(ignored(&given)), given.day_start.as_ref());
+    let (mut warnings, id) = (Vec::from_iter(ignored(&given)), volumes[0].id);
     for (store, new) in by_store(call, &given).await? {
-        let groups = Groups::plan(cluster, &volumes, store, false).await?;
-        warnings.extend(set_schedule(cluster, &groups, volumes[0].id, &new, start).await?.warnings);
+        let groups = Groups::plan(cluster, &volumes, store, volumes.len() > 1).await?;
+        let start = body.day_start(groups.day_start(id))?;
+        warnings.extend(set_schedule(cluster, &groups, id, &new, start.as_ref()).await?.warnings);
     }
     let status = show(call, path, Empty {}).await?.status;
     Ok(ScheduleChange { status, warnings: warnings.into() })
 }
 
 async fn defaults(call: &Call, _: Empty, _: Empty) -> Result<DefaultSchedules, Failure> {
-    let plans = call.cluster.tables().await?.all::<Plan>().await?;
-    let all = schedules::defaults(plans.into_iter().map(|row| row.value));
+    let all = default_plans(call).await?;
     Ok(DefaultSchedules { defaults: all.iter().map(status::default).collect() })
+}
+
+/// Each with its label.
+async fn default_plans(call: &Call) -> Result<Vec<(Option<String>, Plan)>, Failure> {
+    let plans = call.cluster.tables().await?.all::<Plan>().await?;
+    Ok(schedules::defaults(plans.into_iter().map(|row| row.value)))
 }
 
 async fn set_defaults(
@@ -141,8 +153,11 @@ async fn set_defaults(
     if wanted.iter().any(|(_, new)| *new == NewSchedule::Default) {
         return Err(Failure::usage("a default is a schedule like \"daily:7\", or null"));
     }
+    let plans = default_plans(call).await?;
     for (store, new) in wanted {
-        let (schedule, start) = (new.own().cloned(), given.day_start.clone());
+        let former = plans.iter().find(|(own, plan)| *own == label && plan.store == store);
+        let start = body.day_start(former.and_then(|(_, plan)| plan.day_start.as_ref()))?;
+        let schedule = new.own().cloned();
         schedules::set_default(&call.cluster, label.clone(), store, schedule, start).await?;
     }
     defaults(call, Empty {}, Empty {}).await

@@ -214,7 +214,9 @@ async fn show(call: &Call, path: OfVolume, _: Empty) -> Result<ListedRecord, Fai
 
 async fn create(call: &Call, _: Empty, body: VolumeCreation) -> Result<VolumeChange, Failure> {
     let rounding = Rounding { exact_size: body.exact_size };
-    let size = checks::rounded_volume(&body.name.0, body.size.bytes()?, rounding)?;
+    checks::volume_name(&body.name.0).map_err(|it| it.in_field("name"))?;
+    let size = body.size.bytes().and_then(|size| checks::rounded_size(size, rounding));
+    let size = size.map_err(|it| it.in_field("size"))?;
     let new =
         NewVolume { name: body.name.0, size, settings: body.settings.unwrap_or_default().given };
     create_from(call, new, Origin::Empty(&Layers::default()), body.schedules).await
@@ -262,7 +264,8 @@ async fn set(call: &Call, path: OfVolume, body: Settings) -> Result<VolumeChange
 }
 
 async fn resize(call: &Call, path: OfVolume, body: Resizing) -> Result<VolumeChange, Failure> {
-    let (size, before) = (body.size.bytes()?, path.find(call).await?);
+    let size = body.size.bytes().map_err(|it| it.in_field("size"))?;
+    let before = path.find(call).await?;
     let rounding = Rounding { exact_size: body.exact_size };
     let ring = call.cluster.ring().await?;
     let shrinking = match (body.shrink, body.discard) {

@@ -83,6 +83,30 @@ pub fn day_start(text: &str) -> Result<DayStart, String> {
     DayStart::new(time(clock)?, zone.trim()).map_err(|error| error.to_string())
 }
 
+/// When the days of a schedule begin after a change. The time or the zone that is not given stays as in `former`, or else is
+/// midnight or UTC. `at` may include the zone. `None` if neither is given.
+pub fn changed_day_start(
+    former: Option<&DayStart>,
+    at: Option<&str>,
+    zone: Option<&str>,
+) -> Result<Option<DayStart>, Failure> {
+    if at.is_none() && zone.is_none() {
+        return Ok(None);
+    }
+    let former_time = former.map_or("00:00".to_owned(), DayStart::time);
+    let at = at.unwrap_or(&former_time).trim();
+    let (clock, zone, zone_field) = match (at.split_once(' '), zone) {
+        (Some(_), Some(_)) => {
+            return Err(Failure::usage("the time zone is given twice").in_field("time_zone"));
+        }
+        (Some((clock, zone)), None) => (clock, zone, "at"),
+        (None, zone) => (at, zone.or(former.map(DayStart::zone)).unwrap_or("UTC"), "time_zone"),
+    };
+    let time = time(clock).map_err(|why| Failure::usage(why).in_field("at"))?;
+    let start = DayStart::new(time, zone.trim());
+    start.map(Some).map_err(|error| Failure::usage(error.to_string()).in_field(zone_field))
+}
+
 /// Refuses a time of day that no schedule would use.
 pub fn check_time(has_time: bool, given: [&Option<NewSchedule>; 2]) -> Result<(), Failure> {
     match has_time && given.into_iter().flatten().all(|it| it.own().is_none()) {
@@ -240,7 +264,7 @@ impl Groups {
         start: Option<&DayStart>,
     ) -> Result<Option<DayStart>, Failure> {
         let volumes = self.group_of(volume);
-        let start = start.or_else(|| volumes.iter().find_map(|id| self.starts.get(id))).cloned();
+        let start = start.or_else(|| self.day_start(volume)).cloned();
         if self.done.borrow().contains(&volumes) {
             return Ok(start);
         }
@@ -259,6 +283,11 @@ impl Groups {
         cluster.order(order).await?;
         self.done.borrow_mut().insert(volumes);
         Ok(start)
+    }
+
+    /// When the days of the volume, or of its new group, have begun so far.
+    pub fn day_start(&self, volume: VolumeId) -> Option<&DayStart> {
+        self.group_of(volume).iter().find_map(|id| self.starts.get(id))
     }
 
     /// Whether [`set`](Self::set) gives the volume something that it did not have.
