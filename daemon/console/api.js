@@ -24,6 +24,8 @@ export class Refusal extends Error {
 const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
 /** @param {Row} failure */
 export const failureText = ({ error, hint }) => (hint && !error.includes(hint) ? `${error}: ${hint}` : error);
+/** Over plain HTTP, browsers have no `crypto.randomUUID`. */
+export const newKey = () => crypto.getRandomValues(new Uint32Array(4)).join('-');
 
 /** The keys in `localStorage`. A proxy may serve several clusters under one name. */
 export const [SECRET, USER] = ['secret', 'user'].map(key => `${location.pathname} ${key}`);

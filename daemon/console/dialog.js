@@ -1,6 +1,6 @@
 // The dialog of an action: its fields, the commands that do the same, and its result.
 
-import { Refusal, begin, finish, outdate } from './api.js';
+import { Refusal, begin, finish, newKey, outdate } from './api.js';
 import { element, fill } from './dom.js';
 import { capitalised } from './format.js';
 import { copyable, tell } from './widgets.js';
@@ -96,7 +96,7 @@ async function perform(changes, keys, dialog, report) {
   const texts = changes.map(it => JSON.stringify(it));
   for (const [at, change] of changes.entries()) {
     report(at ? `Started ${at} of ${changes.length}. Closing this skips the rest.` : 'Working…');
-    const key = keys.get(texts[at]) ?? crypto.randomUUID();
+    const key = keys.get(texts[at]) ?? newKey();
     keys.set(texts[at], key);
     jobs.push(await begin(change, key, changes.length === 1, () => dialog.open).catch(error => error));
   }

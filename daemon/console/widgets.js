@@ -78,10 +78,18 @@ export function action(label, subject, operation, open, { why, style = '' } = {}
   );
 }
 
+/** @param {HTMLElement} code */
+async function copy(code) {
+  if (navigator.clipboard) return navigator.clipboard.writeText(code.textContent);
+  // Over plain HTTP, browsers copy only what is selected.
+  getSelection()?.selectAllChildren(code);
+  if (!document.execCommand('copy')) throw new Error('not copied');
+}
+
 /** @param {string} text */
 export function copyable(text) {
   const onclick = (/** @type {MouseEvent & {target: HTMLElement}} */ { target }) =>
-    navigator.clipboard.writeText(text).then(
+    copy(/** @type {HTMLElement} */ (target.previousSibling)).then(
       () => fill(target, 'Copied'),
       () => tell('The browser does not allow copying. Select the text instead.'),
     );
