@@ -1,21 +1,42 @@
 // The buttons for volumes and snapshots. Volumes are addressed by their IDs, as a name may pass to another volume while a
 // dialog is open. The rules are the daemon's: these only say beforehand what it would refuse.
 
-import { schedulesForm, settingsForm } from './actions/settings.js';
+import { schedulesForm } from './actions/schedules.js';
+import { settingsForm } from './actions/settings.js';
 import { lacksStore, withStores } from './actions/stores.js';
 import { href } from './address.js';
+import { request, sleep } from './api.js';
 import { ask, given } from './dialog.js';
 import { element } from './dom.js';
+import { nameField as name } from './fields.js';
 import { bytes, count, exactDate, time } from './format.js';
 import { isAboutSpace } from './problems.js';
 import { obstacle } from './session.js';
 import { action, withCommands } from './widgets.js';
 
 /** @typedef {import('./api.js').Row} Row */
+/** @typedef {import('./fields.js').Field} Field */
 
-/** @type {(value?: string) => import('./dialog.js').Field} */
-const name = value => ({ label: 'Name', name: 'name', value, required: true });
-const size = { label: 'Size', name: 'size', hint: 'Like 20GiB. Space is used only as data is written', required: true };
+/** @type {Field} the daemon reads its text */
+const SIZE = { label: 'Size', name: 'size', hint: 'Like 20 GiB. Only what is written takes space', required: true };
+/** @type {Field} */
+const PURPOSE = {
+  name: 'purpose',
+  label: 'Purpose',
+  width: 'wide',
+  hint: 'It only fills in the settings below. You can change them later',
+  choices: [
+    ['', 'Anything: the defaults of the cluster'],
+    ['work', 'Documents or a database: can be rewound'],
+    ['archive', 'An archive: compressed, with weekly snapshots'],
+    ['scratch', 'Scratch data: one copy, lost if its disk fails'],
+  ],
+  presets: {
+    work: { history_ms: String(24 * 3600000), snapshots: 'daily:7' },
+    archive: { compress: 'on', snapshots: 'weekly:4' },
+    scratch: { replication: '1', home: 'follow', snapshots: 'off' },
+  },
+};
 /** @param {Row} volume */
 const path = volume => `volumes/id:${volume.id}`;
 /** @param {Row[]} volumes */
@@ -37,7 +58,18 @@ const unavailable = volume => volume.state === 'unavailable' && `is unavailable,
 /** @param {Row} volume */
 const inUse = volume => volume.client && `is in use by ${volume.client}`;
 /** @param {Row} volume */
-const lacksKey = volume => volume.encrypted && !volume.client && 'is encrypted, and daemons have no keys: use torusctl';
+const lacksKey = volume =>
+  volume.encrypted && !volume.client && 'is encrypted, and the console has no keys: use torusctl';
+
+/**
+ * The address of a volume that has just got its name. The figures of the pages follow a change within a few seconds.
+ * @param {Row} volume
+ */
+async function pageOf({ name }) {
+  const isKnown = () => request(`volumes/${encodeURIComponent(name)}/page.json`, {}, 2000).catch(() => true);
+  for (let tries = 20; tries && !(await isKnown()); tries--) await sleep(250);
+  return href(['volume', name]);
+}
 
 /** @param {Row} cluster */
 export const create = cluster =>
@@ -47,14 +79,12 @@ export const create = cluster =>
     'create_volume',
     () =>
       withStores(stores => {
-        const [settings, schedules] = [
-          settingsForm(cluster.settings, undefined, 'Settings'),
-          schedulesForm(stores, 'Schedules'),
-        ];
+        const settings = settingsForm(cluster, { isNew: true });
+        const defaults = cluster.defaults.schedules;
+        const schedules = schedulesForm(stores, { defaults, isNew: true, group: 'Snapshots and backups' });
         ask({
           title: 'Create a volume',
-          note: 'Encrypted volumes need torusctl, as daemons have no keys.',
-          fields: [name(), size, ...settings.fields, ...schedules.fields],
+          fields: [name(), SIZE, PURPOSE, ...schedules.fields, ...settings.fields],
           commands: it => [['volume', 'create', it.name, it.size, ...settings.options(it), ...schedules.options(it)]],
           changes: it => [
             [
@@ -63,6 +93,7 @@ export const create = cluster =>
               { name: it.name, size: it.size, settings: settings.body(it), schedules: schedules.body(it) },
             ],
           ],
+          next: pageOf,
         });
       }),
     { style: 'primary' },
@@ -74,7 +105,13 @@ export const importImage = () =>
       title: 'Import an image',
       note: 'The volume can be used at once. The image must not change until it is copied.',
       fields: [
-        { name: 'url', label: 'Address', hint: 'Of a raw image: nbd://, http:// or https://', required: true },
+        {
+          name: 'url',
+          label: 'Address',
+          hint: 'Of a raw image: nbd://, http:// or https://',
+          required: true,
+          codes: ['usage', 'failed', 'unavailable'],
+        },
         name(),
       ],
       commands: it => [['volume', 'import', it.url, it.name]],
@@ -85,10 +122,10 @@ export const importImage = () =>
 /** @type {(cluster: Row, volumes: Row[], present?: Row) => HTMLElement} */
 export const change = (cluster, volumes, present) =>
   action('Settings', `of ${subject(volumes)}`, 'set_volume', () => {
-    const settings = settingsForm(cluster.settings, present);
+    const settings = settingsForm(cluster, { present });
     ask({
       title: `Change ${subject(volumes)}`,
-      note: present ? undefined : 'A field that stays empty changes nothing.',
+      verb: 'Save',
       fields: settings.fields,
       commands: it =>
         settings.options(it).length ? [['volume', 'set', ...names(volumes), ...settings.options(it)]] : [],
@@ -97,17 +134,18 @@ export const change = (cluster, volumes, present) =>
     });
   });
 
-/** @param {Row[]} volumes */
-export const schedule = volumes =>
+/** @type {(cluster: Row, volumes: Row[], present?: Row[]) => HTMLElement} */
+export const schedule = (cluster, volumes, present) =>
   action('Schedule', subject(volumes), 'set_schedules', () =>
     withStores(stores => {
-      const schedules = schedulesForm(stores);
+      const schedules = schedulesForm(stores, { defaults: cluster.defaults.schedules, present });
       ask({
         title: `Schedule ${subject(volumes)}`,
-        note: 'A field that stays empty changes nothing. A schedule deletes its older copies beyond the numbers that it keeps.',
+        verb: 'Save',
+        note: 'A schedule deletes its oldest snapshots or backups when it has more than it keeps.',
         fields: schedules.fields,
         commands: it =>
-          it.snapshots || it.backups ? [['volume', 'set', ...names(volumes), ...schedules.options(it)]] : [],
+          schedules.options(it).length ? [['volume', 'set', ...names(volumes), ...schedules.options(it)]] : [],
         changes: it => volumes.map(volume => ['PATCH', `${path(volume)}/schedules`, schedules.body(it)]),
         subjects: names(volumes),
       });
@@ -123,7 +161,7 @@ export const snapshot = volumes =>
     () =>
       ask({
         title: `Snapshot ${subject(volumes)}`,
-        fields: [name()],
+        fields: [name(exactDate(Date.now()).slice(0, 19).replace('T', '_').replaceAll(':', '-'))],
         commands: it => volumes.map(volume => ['snapshot', 'create', `${volume.name}@${it.name}`]),
         changes: it => volumes.map(volume => ['POST', `${path(volume)}/snapshots`, it]),
         subjects: names(volumes),
@@ -142,7 +180,7 @@ export const backUp = volumes =>
         ask({
           title: `Back up ${subject(volumes)}`,
           verb: 'Back up',
-          fields: [{ name: 'store', label: 'Store', choices: stores }],
+          fields: [{ name: 'store', label: 'Backup store', choices: stores }],
           commands: it => [['backup', 'create', ...names(volumes), '--store', it.store]],
           changes: it => volumes.map(volume => ['POST', `backups/id:${volume.id}`, it]),
           subjects: names(volumes),
@@ -172,7 +210,7 @@ export const remove = (cluster, volumes) =>
     'delete_volume',
     () => {
       const snapshots = volumes.reduce((sum, it) => sum + it.snapshots, 0);
-      // Peers purge the trash from 80 % on.
+      // Disks purge the trash from 80 % on.
       const isShort =
         cluster.problems.some(isAboutSpace) || cluster.peers.some((/** @type {Row} */ it) => it.used > 0.75 * it.size);
       const label = `Delete ${count(snapshots, 'snapshot')} too, even if something reads from there`;
@@ -202,11 +240,16 @@ export const grow = volume =>
       ask({
         title: `Grow ${volume.name}`,
         note: `It has ${bytes(volume.size)}. Grow its file system afterwards.`,
-        fields: [size],
+        fields: [{ ...SIZE, label: 'New size', codes: ['usage', 'unsafe', 'wrong-state', 'quota-exceeded'] }],
         commands: it => [['volume', 'resize', volume.name, it.size]],
         changes: it => [['POST', `${path(volume)}/resize`, it]],
       }),
-    { why: firstReason([volume], it => unavailable(it) || lacksKey(it)) },
+    {
+      why:
+        volume.state === 'full'
+          ? 'It is the cluster that is out of space, so a larger volume would not help. Add a disk, or delete data.'
+          : firstReason([volume], it => unavailable(it) || lacksKey(it)),
+    },
   );
 
 /** @param {Row} volume */
@@ -217,7 +260,7 @@ export const rename = volume =>
       fields: [name(volume.name)],
       commands: it => [['volume', 'rename', volume.name, it.name]],
       changes: it => [['POST', `${path(volume)}/rename`, it]],
-      outcome: it => void location.replace(href(['volume', it.name])),
+      next: pageOf,
     }),
   );
 
@@ -231,6 +274,7 @@ export function clone(volume, snapshot) {
     () =>
       ask({
         title: `Clone ${source}`,
+        note: 'This makes a new volume with the same content at once. Only changes take space.',
         fields: [name()],
         commands: it => [['volume', 'clone', source, it.name]],
         changes: it => [['POST', `${path(volume)}/clone`, given({ ...it, snapshot: snapshot?.name })]],
@@ -239,12 +283,14 @@ export function clone(volume, snapshot) {
   );
 }
 
-/** @type {(name: string, ms?: number) => import('./dialog.js').Field} */
+/** @type {(name: string, ms?: number) => Field} */
 const moment = (name, ms) => ({
   name,
   label: 'Time',
   value: ms ? exactDate(ms) : '',
-  hint: 'A date and a time with its zone, or like “10 minutes ago”',
+  type: 'moment',
+  hint: 'In the time zone of this browser',
+  codes: ['usage', 'wrong-state'],
   required: true,
 });
 
@@ -286,8 +332,7 @@ export const rewind = (volume, ms) =>
         fields: [moment('to', ms)],
         commands: it => [['volume', 'rewind', volume.name, '--to', it.to]],
         changes: it => [['POST', `${path(volume)}/rewind`, it]],
-        outcome: it =>
-          `Done. It is as of ${time(it.to_ms)}. To undo this, rewind to ${exactDate(Date.parse(it.undo))}.`,
+        outcome: it => `Done. It is as of ${time(it.to_ms)}. To undo this, rewind to ${time(Date.parse(it.undo))}.`,
       }),
     { why: firstReason([volume], inUse) },
   );
@@ -327,7 +372,7 @@ export const repair = volume =>
 /** @param {Row} volume */
 export const evict = volume =>
   simple('Evict', volume, {
-    note: 'Its client loses the volume, and all writes that it has not flushed.',
+    note: `This takes the volume away from ${volume.client}. Writes that it has not flushed are lost.`,
     confirm: () => volume.name,
   });
 
@@ -336,7 +381,9 @@ export const flatten = volume =>
   simple(
     'Flatten',
     volume,
-    { note: 'This copies the data that it shares with its parent.' },
+    {
+      note: 'This copies the data that it shares with the volume that it was cloned from. It then no longer needs that one.',
+    },
     firstReason([volume], it => unavailable(it) || lacksKey(it)),
   );
 

@@ -13,17 +13,24 @@ const SLOW_TIMEOUT_MS = 600000;
 
 /** The daemon has answered, and refused. */
 export class Refusal extends Error {
-  /** @param {string} message @param {number} [status] */
-  constructor(message, status) {
-    super(message);
+  /** @param {Row} failure as the API reports it @param {number} [status] */
+  constructor(failure, status) {
+    super(failureText(failure));
     this.status = status;
+    /** @type {string | undefined} */
+    this.code = failure.code;
+    /** @type {string | undefined} */
+    this.field = failure.field;
   }
 }
 
 /** @param {number} ms */
-const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
-/** @param {Row} failure */
-export const failureText = ({ error, hint }) => (hint && !error.includes(hint) ? `${error}: ${hint}` : error);
+export const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
+/**
+ * It names commands, as the dialogs do, and not requests.
+ * @type {(failure: Row) => string}
+ */
+export const failureText = ({ error, torusctl_error }) => torusctl_error ?? error;
 /** Over plain HTTP, browsers have no `crypto.randomUUID`. */
 export const newKey = () => crypto.getRandomValues(new Uint32Array(4)).join('-');
 
@@ -40,7 +47,7 @@ export async function request(path, options = {}, timeoutMs = SLOW_TIMEOUT_MS) {
   if (answer.status === 401 && password === localStorage[SECRET]) forgetLogin();
   // Without JSON, it may be a proxy that has given up waiting.
   if (answer.status >= 500 && !body.error) throw new Error(body.trim());
-  if (!answer.ok) throw new Refusal(body.error ? failureText(body) : body.trim(), answer.status);
+  if (!answer.ok) throw new Refusal(body.error ? body : { error: body.trim() }, answer.status);
   return body;
 }
 
@@ -110,7 +117,7 @@ export async function begin([method, path, body], key, waits, isWanted) {
       if (!(error instanceof Refusal && error.status === 429)) throw error;
     }
   }
-  throw new Refusal('not started, because the dialog was closed');
+  throw new Refusal({ error: 'not started, because the dialog was closed' });
 }
 
 /**
@@ -127,6 +134,6 @@ export async function finish(job, report) {
       cause.status === 429 ? job : Promise.reject(new Error(cause.message)),
     );
   }
-  if (job.error) throw new Refusal(failureText(job.error));
+  if (job.error) throw new Refusal(job.error);
   return job.result;
 }

@@ -8,7 +8,7 @@ import { here, hrefWith, query } from './address.js';
 import { element } from './dom.js';
 import { bytes, span, whole } from './format.js';
 import { actions, number, table, text, word } from './table.js';
-import { SCHEDULE_KIND, scheduleText } from './volume.js';
+import { SCHEDULE_KIND, timedSchedule } from './volume.js';
 import {
   ago,
   badge,
@@ -135,13 +135,15 @@ export const readStoreAhead = () =>
 function stores(cluster, all) {
   const store = chosenStore(all);
   if (!store)
-    return faint('There is no backup store. After a disaster, add the one that has the backups, and they appear here.');
+    return faint(
+      'Backups need a store: an S3 bucket, an SSH server or a shared folder. After a disaster, add the one that has the backups, and they appear here.',
+    );
   return [
     element(
       'div.tools',
       { 'data-key': 'stores' },
       tabs(
-        'Backup stores',
+        'Stores',
         all.map(it => [it.name, hrefWith({ store: it.name }), it === store]),
       ),
       element('small', {}, store.url),
@@ -166,7 +168,7 @@ const DEFAULTS = {
     text(
       'Schedule',
       it => it.schedule,
-      (_, it) => scheduleText(it),
+      (_, it) => timedSchedule(it),
     ),
   ],
 };
@@ -210,7 +212,7 @@ export const backups = cluster => [
   heading('Backups', element('div.buttons', {}, addStore())),
   transfers(cluster.transfers ?? []),
   card(
-    'Stores',
+    'Backup stores',
     null,
     fromApi('stores', it => stores(cluster, it.stores)),
   ),
@@ -221,7 +223,7 @@ export const backups = cluster => [
   ),
   card(
     'Mirrors',
-    element('div.buttons', {}, followMirror(), addMirror()),
+    element('div.buttons', {}, followMirror(), addMirror(cluster)),
     table(mirrors(cluster), cluster.mirrors ?? []),
   ),
 ];

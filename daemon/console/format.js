@@ -1,6 +1,9 @@
-// Figures and times as text, and back.
+// Figures, times and commands as text.
 
-const UNITS_MS = { ms: 1, s: 1000, m: 60000, h: 3600000, d: 86400000 };
+/** @type {Record<string, number>} in milliseconds */
+export const TIME_UNITS = { seconds: 1000, minutes: 60000, hours: 3600000, days: 86400000 };
+/** @type {Record<string, number>} */
+export const SIZE_UNITS = { KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
 
 /** @param {number} count */
 export function bytes(count) {
@@ -44,27 +47,32 @@ export const onOff = value => (value ? 'on' : 'off');
 /** Orders `node-2` before `node-10`. */
 export const naturally = new Intl.Collator('en', { numeric: true }).compare;
 
+/**
+ * The largest one that needs no fraction, or else the smallest.
+ * @type {(units: Record<string, number>, value: number) => string}
+ */
+export const largestUnit = (units, value) =>
+  Object.keys(units).reduce((best, name) => (value % units[name] ? best : name));
+
+/** @param {number} ms without rounding, like `30 minutes` */
+export function duration(ms) {
+  const unit = largestUnit(TIME_UNITS, ms);
+  const amount = ms / TIME_UNITS[unit];
+  return `${amount} ${amount === 1 ? unit.slice(0, -1) : unit}`;
+}
+
 /** @type {(units: Record<string, number>) => (value: number) => string} */
-const exactly = units => value => {
-  const [name, size] = Object.entries(units)
-    .reverse()
-    .find(([, size]) => value % size === 0) ?? ['', 1];
-  return `${value / size}${name}`;
-};
+const exactly = units => value => `${value / units[largestUnit(units, value)]}${largestUnit(units, value)}`;
 /** As `torusctl` takes them, and without rounding. */
-export const [exactTime, exactSize] = [UNITS_MS, { B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 }].map(
-  exactly,
-);
+export const exactTime = exactly({ ms: 1, s: 1000, m: 60000, h: 3600000, d: 86400000 });
+export const exactSize = exactly({ B: 1, ...SIZE_UNITS });
 
-/** @param {string} text like `90s` or `7days` */
-export function parseTime(text) {
-  const [, number, unit] = text.match(/^(\d+) ?(ms|s|m|min|h|hours?|d|days?)$/) ?? [];
-  if (!number) throw new Error(`“${text}” is not a time like 30s, 10m, 2h or 7d`);
-  return Number(number) * UNITS_MS[/** @type {keyof typeof UNITS_MS} */ (unit === 'ms' ? unit : unit[0])];
+/** @param {string | null | undefined} schedule like `daily:7 weekly:4` */
+export function scheduleText(schedule) {
+  const rules = schedule?.split(' ').map(rule => rule.replace(/^\d/, 'every $&').replace(':', ', keep '));
+  return capitalised(rules?.join('; ') ?? 'none');
 }
 
-/** @param {string} text */
-export function parseNumber(text) {
-  if (!/^\d+$/.test(text)) throw new Error(`“${text}” is not a whole number`);
-  return Number(text);
-}
+/** @param {string[]} words each is quoted for the shell if it needs that */
+export const shellLine = words =>
+  words.map(word => (/^[\w@.,:=/+-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)).join(' ');

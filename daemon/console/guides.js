@@ -8,7 +8,7 @@ import { element } from './dom.js';
 import { capitalised, count } from './format.js';
 import { hostsOf, isInMaintenance, rebuild } from './map.js';
 import { REFRESH_MS, user } from './session.js';
-import { commas, copyable, faint, fromApi, heading, link, volumeLink, withCommands } from './widgets.js';
+import { commas, faint, fromApi, heading, link, shell, volumeLink, withCommands } from './widgets.js';
 
 /** @typedef {import('./api.js').Row} Row */
 /** @typedef {import('./dom.js').Content} Content */
@@ -17,8 +17,6 @@ import { commas, copyable, faint, fromApi, heading, link, volumeLink, withComman
 
 /** @param {Content[]} content */
 const text = (...content) => element('p', {}, content);
-/** @param {string[]} lines */
-const shell = (...lines) => element('pre', { tabindex: 0 }, copyable(lines.join('\n')));
 
 /** @type {(name: string, value: string | number | false | undefined) => string | undefined} */
 function remembered(name, value) {
@@ -40,7 +38,7 @@ function settled(title, cluster) {
     cluster.summary.balanced && !cluster.redundancy.incomplete_blocks && !sick,
     rebuild(cluster),
     text(
-      sick ? `Not healthy yet: ${count(sick, 'volume')}.` : 'The peers are counting their blocks.',
+      sick ? `Not healthy yet: ${count(sick, 'volume')}.` : 'The disks are counting their copies.',
       ' If this lasts, ',
       link('the overview', ['']),
       ' says why.',
@@ -63,7 +61,7 @@ function reboot(cluster, name) {
   );
   return {
     title: `Reboot ${name}`,
-    end: `${name} is back, and all blocks have all their copies.`,
+    end: `${name} is back, and all data has all its copies.`,
     steps: [
       [
         'Check that the cluster can do without it',
@@ -79,7 +77,7 @@ function reboot(cluster, name) {
       [
         'Put it in maintenance',
         isPrepared || wasDown,
-        text('Then its blocks are not rebuilt elsewhere, and nobody is woken up.'),
+        text('Then its data is not rebuilt elsewhere, and nobody is woken up.'),
         act.beginMaintenance(name, 'primary'),
       ],
       [
@@ -98,7 +96,7 @@ function reboot(cluster, name) {
           element('button', { onclick: () => choose({ down: 'yes' }) }, 'It has rebooted'),
         ),
       ],
-      ['Wait until its disks are back', isUp, text(host.peers.map(it => `Peer ${act.handle(it)} is ${it.state}. `))],
+      ['Wait until its disks are back', isUp, text(host.peers.map(it => `Disk ${act.handle(it)} is ${it.state}. `))],
       settled('Wait until it has caught up', cluster),
       ['End the maintenance', !isPrepared, act.endMaintenance(name, 'primary')],
     ],
@@ -109,14 +107,14 @@ function reboot(cluster, name) {
 function replace(cluster, id) {
   const old = cluster.peers.find((/** @type {Row} */ it) => act.handle(it) === id);
   const host = remembered('host', old?.host);
-  if (!host) return `There is no peer ${id}.`;
+  if (!host) return `There is no disk ${id}.`;
   const [own, joined] = [(/** @type {Row} */ it) => it !== old && it.host === host && it.size, newPeers(cluster)];
   const isEmpty = (/** @type {Row} */ it) => own(it) && !it.member && it.state === 'up' && !it.used;
   const offers = (/** @type {Row[]} */ peers) =>
     old &&
     peers
       .filter(isEmpty)
-      .map(it => text(`Peer ${act.handle(it)} in ${it.data_dir} stores nothing yet. `, act.replace(old, it)));
+      .map(it => text(`Disk ${act.handle(it)} in ${it.data_dir} stores nothing yet. `, act.replace(old, it)));
   const members = cluster.peers.filter((/** @type {Row} */ it) => own(it) && it.member).map(act.handle);
   const before = remembered('disks', ['none', ...members].join())?.split(',');
   const hasSuccessor = members.some((/** @type {string} */ it) => !before?.includes(it));
@@ -124,7 +122,7 @@ function replace(cluster, id) {
   const hasFailed = act.hasFailed(old);
   const command = old ? ['disk', 'replace', old.address, 'DEVICE', hasFailed && '--force'] : ['disk', 'add', 'DEVICE'];
   return {
-    title: `Replace the disk of peer ${id} on ${host}`,
+    title: `Replace disk ${id} on ${host}`,
     end: 'The new disk has taken over. The old one still has the key of the cluster, so erase it before you dispose of it.',
     steps: [
       [
@@ -156,65 +154,51 @@ function replace(cluster, id) {
         old &&
           hasSuccessor &&
           text(
-            'The old peer leaves once other disks have its blocks. Keep its disk until then, as it may have the last writes to ',
+            'The old disk leaves once others have its data. Keep it until then, as it may have the last writes to ',
             'a volume. If it stays listed, remove it again. ',
             act.remove(old),
           ),
       ],
-      settled('Wait until all blocks have all their copies', cluster),
+      settled('Wait until all data has all its copies', cluster),
     ],
   };
 }
 
-/** It is a secret, so it is not in the address. */
-let token = '';
-addEventListener('left', () => (token = ''));
+/** It has a secret, so it is not in the address. */
+let joinCommand = '';
+addEventListener('left', () => (joinCommand = ''));
 
 /** @type {(cluster: Row) => Guide} */
 function add(cluster) {
-  const [joined, seed] = [newPeers(cluster), cluster.group.leader ?? cluster.daemon];
+  const joined = newPeers(cluster);
   const unused = joined.filter(it => it.size && !it.member);
-  const opening = joined.filter(it => it.size == null);
+  const ticket = (/** @type {string} */ style) => act.createTicket(cluster, command => (joinCommand = command), style);
   return {
     title: 'Add a host',
-    end: "The new host stores its share. 'torusctl disk add' on it adds more disks.",
+    end: 'The new disk stores its share.',
     steps: [
       [
-        'Create a token',
-        Boolean(token) || joined.length > 0,
-        text('It lets the new daemon join.'),
-        act.createToken(secret => (token = secret)),
+        'Create a ticket',
+        Boolean(joinCommand) || joined.length > 0,
+        text('It lets the new host join.'),
+        ticket('primary'),
+        text('A further disk in a host of the cluster needs no ticket. Run this there, with the disk for DEVICE:'),
+        shell('sudo torusctl disk add DEVICE'),
       ],
       [
-        'Start its daemon',
+        'Run one command on the new host',
         joined.length > 0,
-        text('Install the package on the new host, and run there:'),
-        shell(
-          'sudo install -m 600 -o torus /dev/stdin /etc/torus/join-token <<END',
-          token,
-          'END',
-          'sudo tee -a /etc/torus/torusd.toml <<END',
-          'size = "80%"',
-          'peer-address = "$(hostname):40000"',
-          'listen-address = "0.0.0.0:40000"',
-          `join = ["${seed}"]`,
-          'token-file = "/etc/torus/join-token"',
-          'END',
-          'sudo systemctl enable --now torusd',
-        ),
-        text(
-          'The token is valid for an hour. ',
-          act.createToken(secret => (token = secret)),
-        ),
+        act.joinHelp(joinCommand),
+        text('The ticket is valid for an hour. ', ticket('')),
       ],
       [
-        'Let it store blocks',
+        'Wait until its disk stores data',
         !unused.length && joined.some(it => it.member),
         text(
-          joined.map(it => `Peer ${act.handle(it)} has joined at ${it.address}. `),
-          opening.length > 0 && 'Its store is not open yet: see its log if this lasts.',
+          joined.map(it => `Disk ${act.handle(it)} has joined at ${it.address}. `),
+          unused.length ? 'If the command has ended, add it here.' : 'It is not ready yet: see its log if this lasts.',
         ),
-        unused.length > 0 && act.add(unused, 'primary'),
+        unused.length > 0 && act.add(unused),
       ],
       settled('Wait until it has its share', cluster),
     ],

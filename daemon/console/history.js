@@ -16,7 +16,7 @@ const button = (label, onclick) => element('button', { 'data-key': label, onclic
 /** @type {(volume: Row) => import('./dom.js').Content} */
 export function history(volume) {
   if (!volume.history_ms)
-    return faint('With a history, the volume could go back to any second. That is one of its settings.');
+    return faint('With a history, the volume could go back to any second. Turn it on in its settings.');
   const { from, to } = here().choices;
   const extent = query({ from: from && `@${from}`, to: to && `@${to}` });
   return [

@@ -31,12 +31,7 @@ const disks = (cluster, name) => ({
       'Disk',
       it => it.data_dir ?? it.address ?? '',
       (folder, it) =>
-        withNote(folder, [`peer ${act.handle(it)}`, it.device, it.class, it.version].filter(Boolean).join(', ')),
-    ),
-    word(
-      'Metadata',
-      it => it.vote,
-      (role, it) => withNote(role, it.lag > 0 && `${whole(it.lag)} behind`),
+        withNote(folder, [`disk ${act.handle(it)}`, it.device, it.class, it.version].filter(Boolean).join(', ')),
     ),
     number('Size', it => it.size || null, bytes),
     number(
@@ -44,7 +39,7 @@ const disks = (cluster, name) => ({
       it => (it.size && it.used != null ? it.used / it.size : null),
       share => [element('progress', { value: share, 'aria-label': 'Used' }), `${whole(share * 100)}%`],
     ),
-    number('Sync', it => it.sync_micros || null, latency),
+    number('Flush time', it => it.sync_micros || null, latency),
     number(
       'Faults',
       it =>
@@ -67,7 +62,7 @@ const disks = (cluster, name) => ({
         it.member ? act.drain(it) : act.add([it]),
         element(
           'a.button',
-          { href: href(['hosts', 'replace', act.handle(it)]), 'aria-label': `Replace peer ${act.handle(it)}` },
+          { href: href(['hosts', 'replace', act.handle(it)]), 'aria-label': `Replace disk ${act.handle(it)}` },
           'Replace…',
         ),
       ],
@@ -81,7 +76,7 @@ const PATHS = {
   name: 'paths',
   key: it => `${it.from} ${it.to}`,
   sort: 'State',
-  empty: 'No paths between hosts have been probed.',
+  empty: 'No connection between hosts has been measured.',
   columns: [
     word(
       'State',
@@ -107,8 +102,6 @@ const PATHS = {
 /** @type {(cluster: Row, host: import('./map.js').Host) => HTMLElement} */
 function hostCard(cluster, host) {
   const { name, peers } = host;
-  const lag = (/** @type {Row} */ peer) =>
-    cluster.group.members.find((/** @type {Row} */ it) => it.id === peer.id)?.lag;
   return card(
     name,
     [
@@ -122,14 +115,34 @@ function hostCard(cluster, host) {
     ],
     table(
       disks(cluster, name),
-      peers.map(it => ({ ...it, scrub: cluster.scrubs[it.uuid], lag: lag(it) })),
+      peers.map(it => ({ ...it, scrub: cluster.scrubs[it.uuid] })),
     ),
+  );
+}
+
+/** @param {Row} cluster */
+function voters({ peers, group, quorum }) {
+  const line = (/** @type {Row} */ peer) => {
+    const lag = group.members.find((/** @type {Row} */ it) => it.id === peer.id)?.lag;
+    return element(
+      'li',
+      {},
+      `${peer.host}, disk ${act.handle(peer)}: ${peer.vote}`,
+      lag > 0 && `, ${count(lag, 'change')} behind`,
+    );
+  };
+  return element(
+    'details',
+    { 'data-key': 'voters' },
+    element('summary', {}, 'Which hosts keep the list of volumes'),
+    element('p', {}, 'More than half of the voters must be up. ', quorum.replace(/^Metadata +/, '')),
+    element('ul', {}, peers.filter((/** @type {Row} */ it) => it.vote).map(line)),
   );
 }
 
 /** @type {import('./page.js').View} */
 export function hosts(cluster, [kind, subject]) {
-  if (!cluster.peers) return [heading('Hosts'), faint('They are not known while the metadata does not answer.')];
+  if (!cluster.peers) return [heading('Hosts'), faint('They are not known while too few hosts answer.')];
   if (kind) return guide(cluster, kind, subject);
   const found = hostsOf(cluster).filter(({ name, peers }) =>
     matches([name, ...peers.flatMap(it => [it.zone, it.data_dir, it.device, it.state])]),
@@ -151,5 +164,6 @@ export function hosts(cluster, [kind, subject]) {
     rebuild(cluster),
     found.length ? found.map(it => hostCard(cluster, it)) : faint('No host matches.'),
     card('Network', null, table(PATHS, paths)),
+    voters(cluster),
   ];
 }

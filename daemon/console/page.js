@@ -63,7 +63,7 @@ function draw() {
     'error',
     error &&
       !needsLogin && [
-        `This daemon does not answer (${error.message}). Open the console of another one, or run 'torusctl status'.`,
+        `The host of this console does not answer (${error.message}). Open the console of another one, or run 'torusctl status'.`,
         cluster && ` What follows is from ${time(cluster.at_ms)}.`,
       ],
   );

@@ -16,8 +16,8 @@ export const user = () => JSON.parse(localStorage[USER] ?? 'null');
 export function obstacle(operation) {
   const [{ value: cluster, error }, own] = [read(CLUSTER, REFRESH_MS), user()];
   if (own && !own.operations.includes(operation)) return `The role of ${own.user} does not allow this.`;
-  if (error) return 'This daemon does not answer.';
-  return lacksMajority(cluster) && 'Changes need a majority of the voters.';
+  if (error) return 'The host of this console does not answer.';
+  return lacksMajority(cluster) && 'Too many hosts are down. Changes need a majority.';
 }
 
 /** @param {import('./api.js').Row} cluster */

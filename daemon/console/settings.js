@@ -1,9 +1,9 @@
 // The settings of the cluster, its users, its backup stores, and who is told of problems.
 
 import * as act from './actions/cluster.js';
-import { createToken } from './actions/hosts.js';
+import { createTicket } from './actions/hosts.js';
 import { addReceiver, ofReceiver } from './actions/receivers.js';
-import { settingsForm } from './actions/settings.js';
+import { describeDefaults } from './actions/settings.js';
 import { addStore, ofStore } from './actions/stores.js';
 import { addUser, revoke, revokeLogin, revokeToken } from './actions/users.js';
 import { element } from './dom.js';
@@ -58,7 +58,7 @@ const TOKENS = {
   name: 'tokens',
   key: it => it.id,
   sort: 'Expires',
-  empty: 'There are none, so no daemon can join.',
+  empty: 'There are none, so no host can join.',
   columns: [
     text('ID', it => it.id),
     number('Uses left', it => it.uses, whole),
@@ -114,7 +114,7 @@ const RECEIVERS = {
   name: 'receivers',
   key: it => it.name,
   sort: 'Receiver',
-  empty: 'There are none, so nobody is told when a problem begins.',
+  empty: 'Nobody is told when a problem begins.',
   columns: [
     text(
       'Receiver',
@@ -144,30 +144,25 @@ const RECEIVERS = {
 };
 
 /** @type {(cluster: Row, present: Row) => HTMLElement} */
-function general(cluster, present) {
-  const defaults = cluster.settings.filter((/** @type {Row} */ it) => it.default);
-  const own = act.CLUSTER_SETTINGS.map(
-    ({ label, name, show, off }) =>
-      /** @type {[string, string]} */ ([label, present[name] == null ? off || 'none' : show(present[name])]),
-  );
-  return element(
+const general = (cluster, present) =>
+  element(
     'div.halves',
     { 'data-key': 'general' },
-    card('Cluster', act.changeCluster(present), facts(own)),
-    card(
-      'Defaults for new volumes',
-      act.changeDefaults(defaults, present),
-      facts(settingsForm(defaults, present).fields.map(({ label, value }, at) => [label, value || defaults[at].off])),
-    ),
+    card('Cluster', act.changeCluster(present), facts(act.describeCluster(present))),
+    cluster.defaults &&
+      card(
+        'Defaults for new volumes',
+        element('div.buttons', {}, act.changeCopies(cluster), act.changeDefaults(cluster, present)),
+        facts([['Copies', whole(cluster.defaults.replication)], ...describeDefaults(cluster, present)]),
+      ),
   );
-}
 
 /** @type {import('./page.js').View} */
 export const settings = cluster => [
   heading('Settings'),
   fromApi('cluster', it => general(cluster, it), RELOAD_MS),
   card(
-    'Receivers of notifications',
+    'Notifications',
     addReceiver(),
     fromApi('receivers', it => table(RECEIVERS, it.receivers), RELOAD_MS),
   ),
@@ -178,7 +173,7 @@ export const settings = cluster => [
   ),
   card(
     'Users',
-    addUser(),
+    addUser(cluster),
     fromApi('users', it => table(USERS, it.credentials), RELOAD_MS),
   ),
   card(
@@ -187,8 +182,8 @@ export const settings = cluster => [
     fromApi('logins', it => table(LOGINS, it.logins), RELOAD_MS),
   ),
   card(
-    'Tokens for new hosts',
-    createToken(),
+    'Tickets for new hosts',
+    createTicket(cluster),
     fromApi('join-tokens', it => table(TOKENS, it.tokens), RELOAD_MS),
   ),
 ];

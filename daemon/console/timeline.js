@@ -9,7 +9,7 @@ import { bytes, time } from './format.js';
 import { history } from './history.js';
 import { user } from './session.js';
 import { actions, number, table, text, word } from './table.js';
-import { ago, card, commas, faint, logInToSee, unreadable, volumeLink, withNote } from './widgets.js';
+import { ago, card, commas, explained, faint, logInToSee, unreadable, volumeLink, withNote } from './widgets.js';
 
 /** @typedef {import('./api.js').Row} Row */
 
@@ -28,7 +28,7 @@ function backupsOf(cluster, name, measures) {
   if (!user()) return [[], [logInToSee('its backups, and the space of its snapshots')]];
   const { value, error } = read('api/v1/stores');
   const [backups, notes] = /** @type {[Row[], import('./dom.js').Content[]]} */ ([[], []]);
-  if (!value) notes.push(error ? unreadable('The stores', error) : faint('Reading the stores…'));
+  if (!value) notes.push(error ? unreadable('The backup stores', error) : faint('Reading the backup stores…'));
   for (const store of value?.stores ?? []) {
     const all = read(`api/v1/backups${query({ store: store.name })}`);
     const wanted = measures
@@ -58,7 +58,7 @@ function spaceOf(volume, snapshots) {
       : { value: null, error: null };
   return [
     new Map(value?.snapshots.map((/** @type {Row} */ it) => [it.id, it.frees])),
-    error && faint(`The space of snapshots is not known: ${error.message}`),
+    error && faint('The space of snapshots is not known. ', explained(error.message)),
   ];
 }
 

@@ -5,7 +5,7 @@ import { transfers } from './activity.js';
 import { read } from './api.js';
 import { chart } from './chart.js';
 import { element } from './dom.js';
-import { bytes, capitalised, count, latency, rate, whole } from './format.js';
+import { bytes, capitalised, count, latency, rate, scheduleText, whole } from './format.js';
 import { problemCard } from './problems.js';
 import { REFRESH_MS } from './session.js';
 import { table, text, word } from './table.js';
@@ -28,10 +28,19 @@ import {
 /** @typedef {import('./api.js').Row} Row */
 
 const MINUTE_MS = 60000;
+/** @type {Record<string, string | undefined>} as in the form, where `volume info` has other words */
+const SETTING_NAMES = {
+  Class: 'Disks for new data',
+  'Cold class': 'Disks for old data',
+  'Cold code': 'Erasure code for old data',
+  Home: 'Keeps a copy on',
+  'History minimum': 'Guaranteed history',
+  'History budget': 'Space for the history',
+};
 
 export const SCHEDULE_KIND = word('What', it => (it.store ? `Backups in ${it.store}` : 'Snapshots'));
 /** @param {Row} schedule */
-export const scheduleText = ({ schedule, at, time_zone }) => [schedule ?? 'none', at && ` at ${at} ${time_zone}`];
+export const timedSchedule = ({ schedule, at, time_zone }) => [scheduleText(schedule), at && ` at ${at} ${time_zone}`];
 
 /** @type {import('./table.js').Table} */
 const SCHEDULES = {
@@ -44,7 +53,7 @@ const SCHEDULES = {
     text(
       'Schedule',
       it => it.schedule ?? '',
-      (_, it) => withNote(scheduleText(it), it.inherited && 'by default'),
+      (_, it) => withNote(timedSchedule(it), it.inherited && 'by default'),
     ),
     word(
       'Last',
@@ -64,7 +73,7 @@ function details({ info, row, settings, mirror }) {
       ['State', withNote(volumeState(info.state), info.state_reason)],
       [
         'Used by',
-        [owner(info) && element('div', {}, owner(info)), info.shared_by.join('; ') || info.in_use_by || 'no client'],
+        [owner(info) && element('div', {}, owner(info)), info.shared_by.join('; ') || info.in_use_by || 'nothing'],
       ],
       ['Last backup', backupAge(row)],
       ['Size', withNote(bytes(info.size), `${bytes(info.used)} used`)],
@@ -76,7 +85,7 @@ function details({ info, row, settings, mirror }) {
         ),
       ],
       ['Encryption', info.encrypted && 'on'],
-      ...settings,
+      ...settings.map((/** @type {string[]} */ [name, text]) => [SETTING_NAMES[name] ?? name, text]),
       ['Clone of', info.parent && volumeLink(info.parent)],
       [
         'Mirror',
@@ -119,8 +128,8 @@ function speed({ at_ms, problems }, { info, now, load, slowness }) {
   const calm = now.is_reported
     ? 'Nothing in the cluster is known to hold it back. If the times above are short, look at the program that uses it.'
     : now.in_use_by
-      ? 'Its client sends no figures.'
-      : 'No client has it open.';
+      ? 'The program that uses it sends no figures.'
+      : 'Nothing uses it.';
   return card(
     'Speed',
     null,
@@ -129,7 +138,7 @@ function speed({ at_ms, problems }, { info, now, load, slowness }) {
       { from_ms, until_ms: at_ms, step_ms: MINUTE_MS, points, events: [] },
     ),
     now.is_reported && facts(kinds),
-    element('h3', {}, 'Why is it slow?'),
+    (now.in_use_by || reasons.size > 0) && element('h3', {}, 'Why is it slow?'),
     reasons.size
       ? element(
           'ul',
@@ -142,7 +151,7 @@ function speed({ at_ms, problems }, { info, now, load, slowness }) {
 
 /** @type {(cluster: Row, name: string) => import('./dom.js').Content} */
 const gone = (cluster, name) => [
-  faint(cluster.volumes ? 'There is no such volume.' : 'It is not known while the metadata does not answer.'),
+  faint(cluster.volumes ? 'There is no such volume.' : 'It is not known while too few hosts answer.'),
   card(
     'Trash',
     null,
@@ -176,7 +185,7 @@ export function volume(cluster, [name = '']) {
         act.backUp([own]),
         act.clone(own),
         act.grow(own),
-        act.change(cluster, [own], { ...info, ...info.limits }),
+        act.change(cluster, [own], { ...info, ...info.limits, replication: page.own_copies }),
         act.rename(own),
         info.parent && act.flatten(own),
         own.client && act.evict(own),
@@ -190,7 +199,12 @@ export function volume(cluster, [name = '']) {
     element(
       'div.halves',
       { 'data-key': 'halves' },
-      element('div.view', {}, details(page), card('Schedules', act.schedule([own]), table(SCHEDULES, page.schedules))),
+      element(
+        'div.view',
+        {},
+        details(page),
+        card('Schedules', act.schedule(cluster, [own], page.schedules), table(SCHEDULES, page.schedules)),
+      ),
       speed(cluster, page),
     ),
     timeline(cluster, name, own, info.snapshots),

@@ -16,6 +16,7 @@ import {
   heading,
   link,
   matches,
+  stateText,
   tabs,
   volumeLink,
   volumeState,
@@ -134,13 +135,13 @@ function list(cluster) {
     element(
       'div.tools',
       {},
-      filterBox('Filter the volumes', 'Name, client or label'),
+      filterBox('Filter the volumes', 'Name, host or label'),
       tabs('States', [
         [`All ${whole(all.length)}`, hrefWith({ state: null }), !state],
         ...states.map(
           ({ own, size }) =>
             /** @type {[string, string, boolean]} */ ([
-              `${capitalised(own)} ${whole(size)}`,
+              `${capitalised(stateText(own))} ${whole(size)}`,
               hrefWith({ state: own }),
               own === state,
             ]),
@@ -153,7 +154,7 @@ function list(cluster) {
           element('b', {}, `${whole(chosen.length)} selected`),
           act.snapshot(chosen),
           act.backUp(chosen),
-          act.schedule(chosen),
+          act.schedule(cluster, chosen),
           act.change(cluster, chosen),
           act.remove(cluster, chosen),
         ),
@@ -162,17 +163,13 @@ function list(cluster) {
       faint(problem ? `Affected by: ${parts(problem)[0]}. ` : 'That problem is over. ', link('Show all', ['volumes'])),
     all.length
       ? table(VOLUMES, found)
-      : faint(
-          'There are no volumes yet. After a disaster, ',
-          link('restore them from their backups', ['backups']),
-          '.',
-        ),
+      : faint('There are no volumes yet. Create one, or ', link('restore them from their backups', ['backups']), '.'),
   );
 }
 
 /** @type {import('./page.js').View} */
 export function volumes(cluster, [part]) {
-  if (!cluster.volumes) return [heading('Volumes'), faint('They are not known while the metadata does not answer.')];
+  if (!cluster.volumes) return [heading('Volumes'), faint('They are not known while too few hosts answer.')];
   const names = new Set(act.names(cluster.volumes));
   selection.forEach(name => names.has(name) || selection.delete(name));
   return [

@@ -3,7 +3,7 @@
 import { choose, here, href } from './address.js';
 import { outdate, read } from './api.js';
 import { element, fill } from './dom.js';
-import { span, time } from './format.js';
+import { capitalised, span, time } from './format.js';
 import { CLUSTER, REFRESH_MS, askForLogin, obstacle, user } from './session.js';
 
 /** @typedef {import('./dom.js').Content} Content */
@@ -34,9 +34,11 @@ export const volumeLink = name => link(name, ['volume', name.split('@')[0]]);
 export const commas = items => items.map((item, at) => [at ? ', ' : '', item]);
 /** @type {(severity: string, text: string) => HTMLElement} */
 export const badge = (severity, text) => element(`span.badge.${severity}`, {}, text);
+/** @param {string} state of a volume, which is `full` if the cluster is */
+export const stateText = state => (state === 'full' ? 'out of space' : state);
 /** @param {string} state */
 export const volumeState = state =>
-  badge({ healthy: 'good', unknown: 'notice', degraded: 'warning' }[state] ?? 'critical', state);
+  badge({ healthy: 'good', unknown: 'notice', degraded: 'warning' }[state] ?? 'critical', stateText(state));
 
 /** By the clock of the daemon: that of the browser may be wrong. */
 export const now = () => /** @type {number} */ (read(CLUSTER, REFRESH_MS).value.at_ms);
@@ -110,12 +112,43 @@ export const withCommands = (text, commands) =>
     .split(/'(torusctl [^']*)'/)
     .map((part, at) => (at % 2 === 0 ? part : !commands || commands.includes(part) ? copyable(part) : `'${part}'`));
 
+/** @param {string[]} lines */
+export const shell = (...lines) => element('pre', { tabindex: 0 }, copyable(lines.join('\n')));
+
+/** @type {Record<string, [text: string, ...path: string[]] | undefined>} what shows the same as a command */
+const PAGES = {
+  status: ['the overview', ''],
+  'volume list': ['the page Volumes', 'volumes'],
+  'volume list --deleted': ['the trash', 'volumes', 'trash'],
+  'peer list': ['the page Hosts', 'hosts'],
+  'backup list': ['the page Backups', 'backups'],
+  'backup status': ['the page Backups', 'backups'],
+  'backup store list': ['the page Backups', 'backups'],
+  'mirror list': ['the page Backups', 'backups'],
+  'credentials list': ['the settings', 'settings'],
+};
+
+/**
+ * An error of the daemon, with links in the place of the commands that only show something.
+ * @type {(message: string) => Content}
+ */
+export const explained = message =>
+  capitalised(message)
+    .split(/'torusctl ([^']*)'/)
+    .map((part, at) => {
+      if (at % 2 === 0) return part;
+      const [text, ...path] = (Object.hasOwn(PAGES, part) && PAGES[part]) || [];
+      return text ? link(text, path) : element('code', {}, `torusctl ${part}`);
+    });
+
 /** @type {(what: string, error: Error) => HTMLElement} */
 export const unreadable = (what, error) =>
   element(
     'p.critical',
     {},
-    `${what} cannot be read: ${error.message} `,
+    `${what} cannot be read. `,
+    explained(error.message),
+    ' ',
     element('button', { onclick: () => outdate(true) }, 'Try again'),
   );
 

@@ -34,18 +34,24 @@ class Console:
         return self.view.get_by_role("row").filter(has_text=text)
 
     def fill(self, button: str, fields: dict[str, str | bool]) -> None:
-        """Opens a dialog with the keyboard, and fills in its fields."""
+        """Opens a dialog with the keyboard, and fills in its fields. An amount has a space before its unit."""
         expect(self.button(button)).to_be_enabled()
         self.button(button).press("Enter")
         expect(self.dialog).to_be_visible()
-        for group in self.dialog.locator("summary").all():
-            group.click()
+        for group in self.dialog.locator("details").all():
+            if group.get_attribute("open") is None:
+                group.locator("summary").click()
         for name, value in fields.items():
             field = self.dialog.locator(f"[name={name}]")
             if isinstance(value, bool):
                 field.set_checked(value)
+            elif field.first.get_attribute("type") == "checkbox":
+                self.dialog.locator(f"[name={name}][value='{value}']").check()
             elif field.evaluate("it => it.tagName") == "SELECT":
                 field.select_option(value)
+            elif " " in value and field.get_attribute("type") == "number":
+                field.fill(value.split()[0])
+                self.dialog.locator(f"[name={name}_unit]").select_option(value.split()[1])
             else:
                 field.fill(value)
 
@@ -58,9 +64,15 @@ class Console:
         expect(self.dialog.locator("pre")).to_contain_text(f"torusctl {command}")
         self.check(button)
         self.submit()
-        outcome = self.page.locator("#notice:not(:empty), dialog .status .critical").first
+        outcome = self.page.locator("#notice:not(:empty), dialog .critical:not(:empty)").first
         expect(outcome).to_be_visible()
         assert "Done." in outcome.inner_text(), outcome.inner_text()
+
+    def blames(self, name: str, why: str) -> None:
+        """An error is shown at its field, which has the focus."""
+        expect(self.dialog.locator(f"[data-field={name}] .critical")).to_contain_text(why)
+        expect(self.dialog.locator(f"[name={name}][aria-invalid=true]")).to_be_focused()
+        self.check(f"the error at {name}")
 
     def secret(self) -> str:
         """What a dialog shows only once."""

@@ -74,10 +74,10 @@ def create_a_volume_and_see_text_as_text(it: Console, lab: Lab) -> None:
     it.fill("Create a volume", {"name": "new", "size": "<img src=x>"})
     expect(it.dialog).to_contain_text("torusctl volume create new '<img src=x>'")
     it.submit()
-    expect(it.dialog.locator(".critical")).to_contain_text("<img src=x>")
+    it.blames("size", "<img src=x>")
     expect(it.page.locator("img")).to_have_count(0)
     it.page.keyboard.press("Escape")
-    command = "volume create new 8MiB --iops 500 --label a=b --compress --snapshots daily:2"
+    command = "volume create new 8MiB --compress --iops 500 --label a=b --snapshots daily:7"
     it.do(
         "Create a volume",
         command,
@@ -86,7 +86,7 @@ def create_a_volume_and_see_text_as_text(it: Console, lab: Lab) -> None:
         iops="500",
         labels="a=b",
         compress="on",
-        snapshots="daily:2",
+        snapshots="daily:7",
     )
     new = info(lab, "new")
     assert (new["limits"]["iops"], new["labels"], new["compress"]) == (500, {"a": "b"}, True), new
@@ -94,8 +94,8 @@ def create_a_volume_and_see_text_as_text(it: Console, lab: Lab) -> None:
 
 def change_grow_and_rename_it(it: Console, lab: Lab) -> None:
     it.go("volume/new")
-    command = "volume set new --iops off --burst 10s --label a= --label c=d --cold-after 30d"
-    it.do("Settings of new", command, iops="", burst_ms="10s", labels="c=d", cold_after_ms="30d")
+    command = "volume set new --cold-after 30d --iops off --burst 10s --label a= --label c=d"
+    it.do("Settings of new", command, iops="", burst_ms="10 seconds", labels="c=d", cold_after_ms="30 days")
     it.do("Grow new", "volume resize new 16MiB", size="16MiB")
     it.fill("Rename new", {"name": "data"})
     it.submit()
@@ -127,7 +127,7 @@ def next_second() -> int:
 def find_a_second_and_go_back_to_it(it: Console, lab: Lab) -> None:
     lab.ctl("volume", "create", "ledger", "16MiB")
     it.go("volume/ledger")
-    it.do("Settings of ledger", "volume set ledger --history 1h", history_ms="1h")
+    it.do("Settings of ledger", "volume set ledger --history 1h", history_ms="60 minutes")
     lab.serve(10830, "ledger")
     lab.write(10830, "ledger", 1)
     second = next_second()
@@ -168,10 +168,10 @@ def act_on_several_volumes(it: Console, lab: Lab) -> None:
         assert info(lab, name)["labels"] == {"team": "web"}
         assert "both" in [own["name"] for own in info(lab, name)["snapshots"]]
     # Snapshots go only if the user says so.
-    it.fill("Delete 2 volumes", {})
+    it.fill("Delete 2 volumes", {"confirm": "2 volumes"})
     expect(it.dialog.locator("pre")).not_to_contain_text("--force")
     it.submit()
-    expect(it.dialog.locator("[name=force]:invalid")).to_be_focused()
+    it.blames("force", "Tick this")
     it.page.keyboard.press("Escape")
     it.do("Delete 2 volumes", f"volume delete {names[0]} {names[1]} --force", force=True, confirm="2 volumes")
 
@@ -179,15 +179,15 @@ def act_on_several_volumes(it: Console, lab: Lab) -> None:
 def set_schedules(it: Console, lab: Lab) -> None:
     it.go("volume/wiki")
     it.do("Schedule wiki", "volume set wiki --backups daily:7 --store nas --at 02:30", backups="daily:7", at="02:30")
-    expect(it.row("daily:7 at 02:30")).to_contain_text("Backups in nas")
+    expect(it.row("Daily, keep 7 at 02:30")).to_contain_text("Backups in nas")
     it.go("backups")
     it.do(
         "Set a default",
-        "backup default --snapshots weekly:2 --label tier=gold",
-        snapshots="weekly:2",
+        "backup default --snapshots weekly:4 --label tier=gold",
+        snapshots="weekly:4",
         label="tier=gold",
     )
-    expect(it.row("tier=gold")).to_contain_text("weekly:2")
+    expect(it.row("tier=gold")).to_contain_text("Weekly, keep 4")
 
 
 def see_what_would_be_freed_and_why_it_is_slow(it: Console, lab: Lab) -> None:
@@ -223,8 +223,8 @@ def add_a_store_and_a_mirror(it: Console, lab: Lab) -> None:
     it.go("settings")
     secret = "a long passphrase"
     command = "backup store add file:///srv/far --passphrase-file FILE"
-    it.do("Add a store", command, url="file:///srv/far", passphrase=secret, again=secret)
-    it.do("Change store far", "backup store set far --rate 5MiB", bytes_per_second="5MiB")
+    it.do("Add a backup store", command, url="file:///srv/far", passphrase=secret, again=secret)
+    it.do("Change store far", "backup store set far --rate 5MiB", bytes_per_second="5 MiB")
     expect(it.row("file:///srv/far")).to_contain_text("encrypted, at most 5 MiB/s")
     it.go("backups")
     it.do("Add a mirror", "mirror add wiki --to far --every 1m", volumes="wiki", store="far")
@@ -264,7 +264,7 @@ def import_an_image_and_take_over_a_mirror(it: Console, lab: Lab) -> None:
 
 def change_the_cluster_and_test_a_receiver(it: Console, lab: Lab) -> None:
     it.go("settings")
-    it.do("Change the cluster", "cluster set heal-after 20m", heal_after_ms="20m")
+    it.do("Change the cluster", "cluster set heal-after 20m", heal_after_ms="20 minutes")
     it.do("Change the defaults", "cluster set compress on", compress="on")
     settings = lab.ctl("cluster", "get")
     assert (settings["heal_after_ms"], settings["compress"]) == (1_200_000, True), settings
@@ -272,11 +272,14 @@ def change_the_cluster_and_test_a_receiver(it: Console, lab: Lab) -> None:
     expect(it.row("on-call")).to_contain_text("This is a test message")
     it.fill("Add a receiver", {"name": "chat", "kind": "webhook", "webhook": "http://127.0.0.1:9/"})
     it.submit()
-    expect(it.dialog.locator(".critical")).to_contain_text("cannot send")
+    expect(it.dialog.locator(".status .critical")).to_contain_text(re.compile("[Cc]annot send"))
     it.page.keyboard.press("Escape")
 
 
 def add_a_viewer_who_looks_from_another_host(it: Console, lab: Lab) -> None:
+    command = "client create app --role client --volume wiki --volume data:ro --ttl 14d"
+    it.do("Add a user", command, name="app", role="client", volumes="wiki", readable="data", ttl="14 days")
+    it.secret()
     it.do("Add a user", "client create eve --role viewer", name="eve")
     token = it.secret()
     files = ["-keyout", "/srv/server-key.pem", "-out", "/srv/server-cert.pem"]
@@ -339,7 +342,9 @@ def work_with_a_host_down(it: Console, lab: Lab) -> None:
     expect(it.view.locator("li .critical").first).to_be_visible()
     it.go("")
     card = it.view.locator(".problem", has_text="node-3").first
-    expect(card).to_contain_text(re.compile(r"is down.*for \d+ (s|min).*affects \d+ volumes"))
+    expect(card).to_contain_text(
+        re.compile(r"is down.*for \d+ (s|min).*affects \d+ volumes")
+    )
     expect(it.view.locator(".tile.critical")).to_have_count(2)
     expect(it.view.locator(".plot circle").first).to_be_visible()
     it.look(PHONE, "light")
@@ -371,7 +376,7 @@ def replace_a_failed_disk(it: Console, lab: Lab) -> None:
     lab.kill("node-2.disk1")
     it.go("")
     it.view.get_by_role("link", name="Show node-2").click()
-    it.view.get_by_role("link", name=f"Replace peer {old}").click()
+    it.view.get_by_role("link", name=f"Replace disk {old}").click()
     it.step("Install the new disk")
     command = "sudo torusctl disk replace node-2:40001 DEVICE --force"
     it.view.get_by_role("button", name=f"Copy {command}").click()
@@ -380,21 +385,23 @@ def replace_a_failed_disk(it: Console, lab: Lab) -> None:
     lab.join(2, 2, "", *scene.DAEMON)
     it.step("Let it take the place")
     [new] = [str(peer["id"]) for peer in lab.peers() if peer["address"] == "node-2:40002"]
-    it.do(f"Replace peer {old} with peer {new}", f"peer replace {old} {new} --force", force=True, confirm=f"peer {old}")
+    it.do(f"Replace disk {old} with disk {new}", f"peer replace {old} {new} --force", force=True, confirm=f"disk {old}")
     it.shows("All steps are done")
     assert "node-2:40001" not in [peer["address"] for peer in lab.peers()]
 
 
 def add_a_host(it: Console, lab: Lab) -> None:
     it.go("hosts/add")
-    it.do("Create a token", "token create")
-    token = it.secret()
-    it.step("Start its daemon")
-    it.shows(token)
+    it.do("Create a ticket", "host ticket")
+    command = it.secret()
+    it.step("Run one command")
+    it.shows(command)
+    token, addresses = command.removeprefix("sudo torusctl host join ").removesuffix(" DEVICE").split("@")
+    assert sorted(addresses.split(",")) == [f"node-{host}:40000" for host in (1, 2, 3)], command
     lab.join(4, 0, token, *scene.DAEMON)
-    it.step("Let it store blocks")
+    it.step("Wait until its disk stores data")
     [new] = [peer["id"] for peer in lab.peers() if peer["host"] == "node-4"]
-    it.do(f"Add peer {new}", f"peer add {new}")
+    it.do(f"Add disk {new}", f"peer add {new}")
     it.shows("All steps are done")
 
 
@@ -402,7 +409,7 @@ def drain_a_disk_and_cancel_that(it: Console, lab: Lab) -> None:
     [peer] = [peer["id"] for peer in lab.peers() if peer["host"] == "node-4"]
     lab.ctl("cluster", "set", "rebuild-rate", "64KiB")
     it.go("hosts")
-    it.fill(f"Drain peer {peer}", {})
+    it.fill(f"Drain disk {peer}", {})
     it.submit()
     expect(it.dialog).to_contain_text("It continues if you close this")
     it.page.keyboard.press("Escape")

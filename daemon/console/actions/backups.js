@@ -2,9 +2,10 @@
 
 import { query } from '../address.js';
 import { ask, option } from '../dialog.js';
+import { nameField } from '../fields.js';
 import { count, time } from '../format.js';
 import { action } from '../widgets.js';
-import { schedulesForm } from './settings.js';
+import { schedulesForm } from './schedules.js';
 import { withStores } from './stores.js';
 
 /** @typedef {import('../api.js').Row} Row */
@@ -35,7 +36,7 @@ export function restore(cluster, subject, backups) {
       title: `Restore ${subject}`,
       note: `This creates a new volume, which can be used at once.${caution(cluster, backups[0])}`,
       fields: [
-        { name: 'name', label: 'Name', value: exists(cluster, volume) ? `${volume}-restored` : volume, required: true },
+        nameField(exists(cluster, volume) ? `${volume}-restored` : volume),
         { name: 'backup', label: 'As it was at', choices },
       ],
       commands: it => [['backup', 'restore', ...words(backups[Number(it.backup)]), '--as', it.name]],
@@ -157,13 +158,24 @@ export function cancelTransfer({ kind, volumes: [name] }, all) {
 export const setDefault = () =>
   action('Set a default', '', 'set_default_schedules', () =>
     withStores(stores => {
-      const schedules = schedulesForm(stores);
+      const schedules = schedulesForm(stores, {});
       ask({
         title: 'Set a default schedule',
+        verb: 'Save',
         note: 'It is for all volumes that have none of their own, also future ones.',
-        fields: [...schedules.fields, { name: 'label', label: 'Only for the label', hint: 'Like team=web' }],
+        fields: [
+          ...schedules.fields,
+          {
+            name: 'label',
+            label: 'Only for volumes with this label',
+            placeholder: 'All volumes',
+            hint: 'Like team=web',
+            width: 'wide',
+            codes: ['usage'],
+          },
+        ],
         commands: it =>
-          it.snapshots || it.backups
+          schedules.options(it).length
             ? [['backup', 'default', ...schedules.options(it), ...option('label', it.label)]]
             : [],
         changes: it => [['PATCH', `schedules${query({ label: it.label })}`, schedules.body(it)]],

@@ -3,11 +3,11 @@
 import { query } from '../address.js';
 import { ask } from '../dialog.js';
 import { element } from '../dom.js';
-import { parseTime, whole } from '../format.js';
-import { action, copyable } from '../widgets.js';
+import { exactTime, shellLine, whole } from '../format.js';
+import { action, shell } from '../widgets.js';
 
 /** @typedef {import('../api.js').Row} Row */
-/** @typedef {import('../dialog.js').Field} Field */
+/** @typedef {import('../fields.js').Field} Field */
 
 /** @param {Row} peer its name in commands */
 export const handle = peer => String(peer.id ?? peer.uuid);
@@ -24,8 +24,8 @@ const force = peer =>
           name: 'force',
           type: 'checkbox',
           required: hasFailed(peer),
-          label: 'It is gone for good: copy its blocks from the other copies',
-          hint: 'This does not check that enough disks, hosts and space are left. It is refused if the peer has the last copy of any data.',
+          label: 'It is gone for good: rebuild its data from the other copies',
+          hint: 'This does not check that enough disks, hosts and space are left. It is refused if the disk has the last copy of any data.',
         },
       ];
 
@@ -33,12 +33,12 @@ const force = peer =>
 export const drain = peer =>
   action(
     'Drain',
-    `peer ${handle(peer)}`,
+    `disk ${handle(peer)}`,
     'drain_peer',
     () =>
       ask({
-        title: `Drain peer ${handle(peer)}`,
-        note: `All blocks in ${peer.data_dir} on ${peer.host} move to other disks. Keep it running until they have.`,
+        title: `Drain disk ${handle(peer)}`,
+        note: `All data in ${peer.data_dir} on ${peer.host} moves to other disks. Keep it running until then.`,
         commands: () => [['peer', 'drain', handle(peer)]],
         changes: () => [['POST', `peers/${handle(peer)}/drain`]],
       }),
@@ -47,7 +47,7 @@ export const drain = peer =>
 
 /** @type {(peers: Row[], style?: string) => HTMLElement} */
 export function add(peers, style) {
-  const subject = `peer ${peers.map(handle).join(', ')}`;
+  const subject = `disk ${peers.map(handle).join(', ')}`;
   return action(
     'Add',
     subject,
@@ -55,7 +55,7 @@ export function add(peers, style) {
     () =>
       ask({
         title: `Add ${subject}`,
-        note: 'Each disk gets its share of all blocks.',
+        note: 'Each disk gets its share of the data.',
         commands: () => [['peer', 'add', ...peers.map(handle)]],
         changes: () => peers.map(peer => ['POST', `peers/${handle(peer)}/add`]),
         subjects: peers.map(handle),
@@ -66,12 +66,12 @@ export function add(peers, style) {
 
 /** @param {Row} peer */
 export const remove = peer =>
-  action('Remove', `peer ${handle(peer)}`, 'remove_peer', () =>
+  action('Remove', `disk ${handle(peer)}`, 'remove_peer', () =>
     ask({
-      title: `Remove peer ${handle(peer)}`,
-      note: `The daemon at ${peer.address} leaves the cluster for good, once other disks have its blocks.`,
+      title: `Remove disk ${handle(peer)}`,
+      note: `The disk at ${peer.address} leaves the cluster for good, once other disks have its data.`,
       fields: force(peer),
-      confirm: () => `peer ${handle(peer)}`,
+      confirm: () => `disk ${handle(peer)}`,
       commands: it => [['peer', 'remove', handle(peer), it.force ? '--force' : null]],
       changes: it => [['DELETE', `peers/${handle(peer)}${query({ force: it.force && 'true' })}`]],
     }),
@@ -81,14 +81,14 @@ export const remove = peer =>
 export const replace = (old, spare) =>
   action(
     'Replace',
-    `peer ${handle(old)} with peer ${handle(spare)}`,
+    `disk ${handle(old)} with disk ${handle(spare)}`,
     'replace_peer',
     () =>
       ask({
-        title: `Replace peer ${handle(old)} with peer ${handle(spare)}`,
-        note: `The empty disk in ${spare.data_dir} gets the blocks of peer ${handle(old)}, which leaves the cluster for good.`,
+        title: `Replace disk ${handle(old)} with disk ${handle(spare)}`,
+        note: `The empty disk in ${spare.data_dir} gets the data of disk ${handle(old)}, which leaves the cluster for good.`,
         fields: force(old),
-        confirm: () => `peer ${handle(old)}`,
+        confirm: () => `disk ${handle(old)}`,
         commands: it => [['peer', 'replace', handle(old), handle(spare), it.force ? '--force' : null]],
         changes: it => [['POST', `peers/${handle(old)}/replace`, { new: handle(spare), force: Boolean(it.force) }]],
       }),
@@ -104,10 +104,10 @@ export const beginMaintenance = (host, style) =>
     () =>
       ask({
         title: `Start maintenance on ${host}`,
-        note: 'While it lasts, the blocks of this host are not rebuilt elsewhere, and its warnings cause no notifications.',
-        fields: [{ name: 'time', label: 'For how long', value: '1h', required: true }],
-        commands: it => [['cluster', 'maintenance', 'on', '--host', host, '--for', it.time]],
-        changes: it => [['PUT', `peers/${encodeURIComponent(host)}/maintenance`, { for_ms: parseTime(it.time) }]],
+        note: 'While it lasts, the data of this host is not rebuilt elsewhere, and its warnings cause no notifications.',
+        fields: [{ name: 'time', label: 'For how long', type: 'time', value: '3600000', required: true }],
+        commands: it => [['cluster', 'maintenance', 'on', '--host', host, '--for', exactTime(Number(it.time))]],
+        changes: it => [['PUT', `peers/${encodeURIComponent(host)}/maintenance`, { for_ms: Number(it.time) }]],
       }),
     { style },
   );
@@ -131,7 +131,7 @@ export const scrub = () =>
   action('Scrub', 'all disks', 'scrub', () =>
     ask({
       title: 'Scrub all disks',
-      note: 'This reads and verifies every copy now, and repairs damaged ones. The peers also do so by themselves, slowly.',
+      note: 'This reads and verifies every copy now, and repairs damaged ones. The cluster also does so by itself, slowly.',
       commands: () => [['scrub']],
       changes: () => [['POST', 'scrubs', {}]],
       outcome: ({ verified_copies, damaged_copies, unrepaired_copies, lost, silent_peers }) => [
@@ -140,23 +140,49 @@ export const scrub = () =>
           element('span.warning', {}, `Copies that are not repaired: ${whole(unrepaired_copies)}.`),
         lost > 0 && element('span.critical', {}, `Blocks without an intact copy: ${whole(lost)}.`),
         silent_peers.length > 0 &&
-          element('span.warning', {}, `Peers that did not answer: ${silent_peers.map(handle).join(', ')}.`),
+          element('span.warning', {}, `Disks that did not answer: ${silent_peers.map(handle).join(', ')}.`),
       ],
     }),
   );
 
-/** @param {(token: string) => void} [keep] */
-export const createToken = keep =>
-  action('Create a token', '', 'create_join_token', () =>
-    ask({
-      title: 'Create a token for a new host',
-      note: 'It lets one daemon join within an hour. Keep it secret: that daemon gets the key of the cluster.',
-      commands: () => [['token', 'create']],
-      changes: () => [['POST', 'join-tokens', {}]],
-      secret: ({ secret }) => {
-        if (!secret) return element('p', {}, 'The answer with the token was lost. Create another one.');
-        keep?.(secret);
-        return [element('p', {}, 'It is shown only in this tab.'), element('pre', {}, copyable(secret))];
-      },
-    }),
+/** A ticket has this many addresses at most. One that answers is enough. */
+const ADDRESSES_MAX = 3;
+
+/** @type {(cluster: Row, token: string) => string} */
+function joinCommand({ peers, daemon }, token) {
+  const up = /** @type {Row[]} */ (peers).filter(it => it.state === 'up');
+  const ofHosts = up.filter((it, at) => up.findIndex(other => other.host === it.host) === at).map(it => it.address);
+  const addresses = ofHosts.length ? ofHosts.slice(0, ADDRESSES_MAX) : [daemon];
+  return shellLine(['sudo', 'torusctl', 'host', 'join', `${token}@${addresses.join(',')}`, 'DEVICE']);
+}
+
+/** @param {string} command */
+export const joinHelp = command => [
+  element(
+    'p',
+    {},
+    'Install Torus on the new host, and run this there. Replace DEVICE with an empty disk like /dev/sdb, or with a folder:',
+  ),
+  shell(command),
+];
+
+/** @type {(cluster: Row, keep?: (command: string) => void, style?: string) => HTMLElement} */
+export const createTicket = (cluster, keep, style) =>
+  action(
+    'Create a ticket',
+    '',
+    'create_join_token',
+    () =>
+      ask({
+        title: 'Create a ticket for a new host',
+        note: 'It lets one host join within an hour. Keep it secret: that host gets the key of the cluster.',
+        commands: () => [['host', 'ticket']],
+        changes: () => [['POST', 'join-tokens', {}]],
+        secret: ({ secret }) => {
+          if (!secret) return element('p', {}, 'The answer with the ticket was lost. Create another one.');
+          keep?.(joinCommand(cluster, secret));
+          return joinHelp(joinCommand(cluster, secret));
+        },
+      }),
+    { style, why: !cluster.peers && 'The hosts are not known now.' },
   );

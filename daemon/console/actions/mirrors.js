@@ -1,44 +1,72 @@
 // The buttons for mirrors.
 
 import { ask } from '../dialog.js';
-import { parseTime } from '../format.js';
+import { chosen, nameField } from '../fields.js';
+import { exactTime } from '../format.js';
 import { action } from '../widgets.js';
-import { withStores } from './stores.js';
+import { lacksStore, withStores } from './stores.js';
 
 /** @typedef {import('../api.js').Row} Row */
 
-export const addMirror = () =>
-  action('Add a mirror', '', 'add_mirror', () =>
-    withStores(stores =>
-      ask({
-        title: 'Add a mirror',
-        note: 'This sends the changes of volumes through a store to a second cluster, which must then follow the mirror.',
-        fields: [
-          { name: 'volumes', label: 'Volumes', hint: 'Their names, with spaces between them', required: true },
-          { name: 'store', label: 'Store', choices: stores, required: true },
-          { name: 'every', label: 'How old the copy may be', value: '1m', required: true },
-        ],
-        commands: it => [['mirror', 'add', ...it.volumes.split(/\s+/), '--to', it.store, '--every', it.every]],
-        changes: it => [
-          ['POST', 'mirrors', { volumes: it.volumes.split(/\s+/), store: it.store, every_ms: parseTime(it.every) }],
-        ],
-      }),
-    ),
+/** @param {Row} cluster */
+export const addMirror = ({ volumes = [] }) =>
+  action(
+    'Add a mirror',
+    '',
+    'add_mirror',
+    () =>
+      withStores(stores =>
+        ask({
+          title: 'Add a mirror',
+          note: 'This sends the changes of volumes through a backup store to a second cluster, which must then follow the mirror.',
+          fields: [
+            {
+              name: 'volumes',
+              label: 'Volumes',
+              type: 'several',
+              choices: volumes.map((/** @type {Row} */ it) => it.name),
+              width: 'wide',
+              required: true,
+            },
+            { name: 'store', label: 'Backup store', choices: stores, required: true },
+            {
+              name: 'every',
+              label: 'How old the copy may be',
+              type: 'time',
+              value: '60000',
+              required: true,
+              codes: ['usage'],
+            },
+          ],
+          commands: it => [
+            ['mirror', 'add', ...chosen(it.volumes), '--to', it.store, '--every', exactTime(Number(it.every))],
+          ],
+          changes: it => [
+            ['POST', 'mirrors', { volumes: chosen(it.volumes), store: it.store, every_ms: Number(it.every) }],
+          ],
+        }),
+      ),
+    { why: lacksStore() },
   );
 
 export const followMirror = () =>
-  action('Follow a mirror', '', 'follow_mirror', () =>
-    withStores(stores =>
-      ask({
-        title: 'Follow a mirror of another cluster',
-        fields: [
-          { name: 'name', label: 'Name', required: true },
-          { name: 'store', label: 'Store', choices: stores, required: true },
-        ],
-        commands: it => [['mirror', 'follow', it.name, '--from', it.store]],
-        changes: it => [['POST', `mirrors/${encodeURIComponent(it.name)}/follow`, { store: it.store }]],
-      }),
-    ),
+  action(
+    'Follow a mirror',
+    '',
+    'follow_mirror',
+    () =>
+      withStores(stores =>
+        ask({
+          title: 'Follow a mirror of another cluster',
+          fields: [
+            { ...nameField(), hint: 'Of the mirror in the other cluster', codes: ['not-found'] },
+            { name: 'store', label: 'Backup store', choices: stores, required: true },
+          ],
+          commands: it => [['mirror', 'follow', it.name, '--from', it.store]],
+          changes: it => [['POST', `mirrors/${encodeURIComponent(it.name)}/follow`, { store: it.store }]],
+        }),
+      ),
+    { why: lacksStore() },
   );
 
 /** @param {Row} mirror */
@@ -53,6 +81,10 @@ export function ofMirror({ name, role }) {
     action(verb, `mirror ${name}`, `${command}_mirror`, () =>
       ask({
         title: `${verb} mirror ${name}`,
+        note:
+          role === 'standby'
+            ? 'This cluster takes over its volumes.'
+            : 'This cluster gives up its volumes, so that the other one can take over.',
         fields: [{ name: flag, label, type: 'checkbox' }],
         confirm: it => it[flag] && name,
         commands: it => [['mirror', command, name, it[flag] ? `--${flag}` : null]],

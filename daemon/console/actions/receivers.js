@@ -1,10 +1,11 @@
 // The buttons for the receivers of notifications.
 
 import { ask, given, option } from '../dialog.js';
+import { nameField } from '../fields.js';
 import { action } from '../widgets.js';
 
 /** @typedef {import('../api.js').Row} Row */
-/** @typedef {import('../dialog.js').Values} Values */
+/** @typedef {import('../fields.js').Values} Values */
 
 export const addReceiver = () =>
   action('Add a receiver', '', 'add_receiver', () => {
@@ -12,16 +13,30 @@ export const addReceiver = () =>
     const addresses = (/** @type {Values} */ it) => it.mail.split(/[\s,]+/).filter(Boolean);
     ask({
       title: 'Add a receiver',
-      note: 'It is added if a test message reaches it.',
+      note: 'A receiver is told when a problem begins or ends. It is added if a test message reaches it.',
       fields: [
-        { name: 'name', label: 'Name', required: true },
-        { name: 'kind', label: 'Kind', choices: ['mail', 'webhook'] },
+        nameField(),
+        {
+          name: 'kind',
+          label: 'Send by',
+          choices: [
+            ['mail', 'Mail'],
+            ['webhook', 'Webhook or chat'],
+          ],
+        },
         { name: 'mail', label: 'Mail to', required: true, shownIf: mail },
         { name: 'smtp', label: 'Mail server', hint: 'Like HOST:587', required: true, shownIf: mail },
         { name: 'smtp_user', label: 'User', shownIf: mail },
         { name: 'smtp_password', label: 'Password', type: 'password', shownIf: mail },
         { name: 'smtp_plain', label: 'Do not use TLS', type: 'checkbox', shownIf: mail },
-        { name: 'webhook', label: 'Address', required: true, shownIf: webhook },
+        {
+          name: 'webhook',
+          label: 'Address',
+          hint: 'Like https://ntfy.example.org/torus',
+          required: true,
+          codes: ['usage'],
+          shownIf: webhook,
+        },
         {
           name: 'format',
           label: 'Service',
@@ -36,7 +51,15 @@ export const addReceiver = () =>
           shownIf: webhook,
         },
         { name: 'routing_key', label: 'Integration key', type: 'password', shownIf: it => it.format === 'pagerduty' },
-        { name: 'severity', label: 'Minimum severity', choices: ['warning', 'critical', 'notice'] },
+        {
+          name: 'severity',
+          label: 'Tell it of',
+          choices: [
+            ['warning', 'Warnings and critical problems'],
+            ['critical', 'Only critical problems'],
+            ['notice', 'Everything'],
+          ],
+        },
       ],
       commands: it => [
         [

@@ -3,13 +3,14 @@
 import { read, request } from '../api.js';
 import { ask, given, option } from '../dialog.js';
 import { element } from '../dom.js';
-import { exactSize, exactTime, parseTime } from '../format.js';
+import { nameField } from '../fields.js';
+import { exactSize, exactTime } from '../format.js';
 import { user } from '../session.js';
-import { action, tell } from '../widgets.js';
+import { action, explained, tell } from '../widgets.js';
 
 /** @typedef {import('../api.js').Row} Row */
-/** @typedef {import('../dialog.js').Field} Field */
-/** @typedef {import('../dialog.js').Values} Values */
+/** @typedef {import('../fields.js').Field} Field */
+/** @typedef {import('../fields.js').Values} Values */
 
 /** @param {Row} listed */
 const writable = ({ stores }) =>
@@ -17,7 +18,7 @@ const writable = ({ stores }) =>
 
 export function lacksStore() {
   const listed = user() && read('api/v1/stores', 10000).value;
-  return listed && !writable(listed).length && 'No store takes backups. Add one in the settings.';
+  return listed && !writable(listed).length && 'First add a backup store, on the page Backups.';
 }
 
 /**
@@ -27,7 +28,7 @@ export function lacksStore() {
 export const withStores = open =>
   request('api/v1/stores').then(
     listed => open(writable(listed)),
-    error => tell(`The backup stores cannot be listed: ${error.message}`),
+    error => tell('The backup stores cannot be listed. ', explained(error.message)),
   );
 
 /** @type {(url: (values: Values) => string) => Field[]} */
@@ -36,12 +37,13 @@ function accessFields(url) {
   return [
     { name: 'endpoint', label: 'S3 server', hint: 'Like https://HOST:PORT; empty for Amazon', shownIf: s3 },
     { name: 'region', label: 'Region', shownIf: s3 },
+    { name: 'key_id', label: 'Access key', shownIf: s3 },
     {
-      name: 's3_keys',
-      label: 'S3 keys',
-      type: 'lines',
-      hint: 'The lines aws_access_key_id=… and aws_secret_access_key=…',
+      name: 'key_secret',
+      label: 'Secret key',
+      type: 'password',
       shownIf: s3,
+      fault: (text, it) => !text !== !it.key_id && 'Give both keys, or neither.',
     },
     {
       name: 's3_ca',
@@ -56,8 +58,10 @@ function accessFields(url) {
 }
 
 /** @param {Values} values */
-const access = ({ endpoint, region, s3_keys, s3_ca, ssh_key, known_hosts }) =>
-  given({ endpoint, region, s3_keys, s3_ca, ssh_key: ssh_key && `${ssh_key}\n`, known_hosts });
+function access({ endpoint, region, key_id, key_secret, s3_ca, ssh_key, known_hosts }) {
+  const s3_keys = key_id && `aws_access_key_id=${key_id}\naws_secret_access_key=${key_secret}\n`;
+  return given({ endpoint, region, s3_keys, s3_ca, ssh_key: ssh_key && `${ssh_key}\n`, known_hosts });
+}
 /** @param {Values} values no secret is shown */
 const accessWords = values =>
   Object.keys(access(values)).flatMap(name =>
@@ -65,26 +69,35 @@ const accessWords = values =>
   );
 
 export const addStore = () =>
-  action('Add a store', '', 'add_store', () =>
+  action('Add a backup store', '', 'add_store', () =>
     ask({
       title: 'Add a backup store',
-      note: 'It may be empty, or have the backups of this or another cluster.',
+      note: 'This is where backups go. It may be empty, or have the backups of this or another cluster.',
       fields: [
         {
           name: 'url',
           label: 'Address',
           hint: 's3://BUCKET/PATH, ssh://USER@HOST/PATH, or file:///PATH on all hosts',
           required: true,
+          width: 'wide',
+          codes: ['usage', 'unavailable', 'failed'],
         },
-        { name: 'name', label: 'Name', hint: 'By default, the last part of the address' },
+        { ...nameField(), required: false, width: 'wide', placeholder: 'The last part of the address' },
         ...accessFields(it => it.url),
         {
           name: 'passphrase',
           label: 'Passphrase',
           type: 'password',
           hint: 'It encrypts the store. Without it, nothing can be restored',
+          codes: ['bad-key'],
         },
-        { name: 'again', label: 'Passphrase again', type: 'password', shownIf: it => it.passphrase },
+        {
+          name: 'again',
+          label: 'Passphrase again',
+          type: 'password',
+          shownIf: it => it.passphrase,
+          fault: (text, it) => text !== it.passphrase && 'The two passphrases differ.',
+        },
         { name: 'read_only', label: 'Only list, verify and restore', type: 'checkbox' },
       ],
       commands: it => [
@@ -99,22 +112,19 @@ export const addStore = () =>
           it.read_only ? '--read-only' : null,
         ],
       ],
-      changes: it => {
-        if (it.passphrase !== it.again) throw new Error('The two passphrases differ.');
-        return [
-          [
-            'POST',
-            'stores',
-            given({
-              url: it.url,
-              name: it.name,
-              passphrase: it.passphrase,
-              read_only: Boolean(it.read_only),
-              access: access(it),
-            }),
-          ],
-        ];
-      },
+      changes: it => [
+        [
+          'POST',
+          'stores',
+          given({
+            url: it.url,
+            name: it.name,
+            passphrase: it.passphrase,
+            read_only: Boolean(it.read_only),
+            access: access(it),
+          }),
+        ],
+      ],
       outcome: it =>
         it.created
           ? ['Done. ', element('b', {}, 'This is a new, empty store.'), ' If you expected backups, check its address.']
@@ -125,33 +135,38 @@ export const addStore = () =>
 /** @param {Row} store */
 export function ofStore(store) {
   const own = `stores/${encodeURIComponent(store.name)}`;
-  const settings = [
+  /** @type {(Field & {option: string, word: (value: number) => string})[]} */
+  const rows = [
     {
       name: 'bytes_per_second',
       option: 'rate',
-      label: 'Rate',
-      hint: 'Like 50MiB; empty for no limit',
-      show: exactSize,
-      parse: String,
+      label: 'Most data per second',
+      type: 'size',
+      unit: 'MiB',
+      placeholder: 'No limit',
+      word: exactSize,
     },
     {
       name: 'verify_every_ms',
       option: 'verify-every',
-      label: 'Verify every',
-      hint: 'Like 30d; empty for never',
-      show: exactTime,
-      parse: parseTime,
+      label: 'Verify the backups every',
+      type: 'time',
+      unit: 'days',
+      placeholder: 'Never',
+      word: exactTime,
     },
-  ].map(it => ({ ...it, value: store[it.name] ? it.show(store[it.name]) : '' }));
+  ];
+  const settings = rows.map(it => ({ ...it, value: String(store[it.name] || '') }));
   const changed = (/** @type {Values} */ values) => settings.filter(it => values[it.name] !== it.value);
   const words = (/** @type {Values} */ it) => [
-    ...changed(it).flatMap(row => option(row.option, it[row.name] || 'off')),
+    ...changed(it).flatMap(row => option(row.option, it[row.name] ? row.word(Number(it[row.name])) : 'off')),
     ...accessWords(it),
   ];
   return [
     action('Change', `store ${store.name}`, 'set_store', () =>
       ask({
         title: `Change store ${store.name}`,
+        verb: 'Save',
         fields: [...settings, ...accessFields(() => store.url)],
         commands: it => (words(it).length ? [['backup', 'store', 'set', store.name, ...words(it)]] : []),
         changes: it => [
@@ -160,9 +175,7 @@ export function ofStore(store) {
             own,
             {
               access: access(it),
-              settings: Object.fromEntries(
-                changed(it).map(({ name, parse }) => [name, it[name] ? parse(it[name]) : null]),
-              ),
+              settings: Object.fromEntries(changed(it).map(({ name }) => [name, it[name] ? Number(it[name]) : null])),
             },
           ],
         ],

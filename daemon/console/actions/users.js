@@ -1,13 +1,14 @@
-// The buttons for users and tokens.
+// The buttons for users, logins and tickets.
 
 import { ask, option } from '../dialog.js';
 import { element } from '../dom.js';
-import { parseTime } from '../format.js';
+import { chosen, nameField } from '../fields.js';
+import { exactTime } from '../format.js';
 import { user } from '../session.js';
 import { action, copyable } from '../widgets.js';
 
 /** @typedef {import('../api.js').Row} Row */
-/** @typedef {import('../dialog.js').Values} Values */
+/** @typedef {import('../fields.js').Values} Values */
 
 /** @type {[string, string][]} */
 const ROLES = [
@@ -18,22 +19,32 @@ const ROLES = [
   ['client', 'client: uses some volumes'],
 ];
 
-export const addUser = () =>
+/** @param {Row} cluster */
+export const addUser = cluster =>
   action('Add a user', '', 'create_credentials', () => {
-    const volumes = (/** @type {Values} */ it) => it.volumes.split(/\s+/).filter(Boolean);
+    const volumes = (/** @type {Values} */ it) => [
+      ...chosen(it.volumes),
+      ...chosen(it.readable).flatMap(name => (chosen(it.volumes).includes(name) ? [] : `${name}:ro`)),
+    ];
+    /** @type {Omit<import('../fields.js').Field, 'name' | 'label'>} */
+    const list = {
+      type: 'several',
+      choices: cluster.volumes?.map((/** @type {Row} */ it) => it.name),
+      shownIf: it => it.role === 'client',
+    };
     ask({
       title: 'Add a user',
       fields: [
-        { name: 'name', label: 'Name', required: true },
-        { name: 'role', label: 'Role', choices: ROLES },
+        nameField(),
+        { name: 'ttl', label: 'Valid for', type: 'time', value: String(365 * 86400000), required: true },
+        { name: 'role', label: 'Role', choices: ROLES, width: 'wide' },
         {
+          ...list,
           name: 'volumes',
-          label: 'Volumes',
-          hint: 'Like “db logs:ro”',
-          required: true,
-          shownIf: it => it.role === 'client',
+          label: 'May read and write',
+          fault: (_, it) => !volumes(it).length && 'Choose a volume.',
         },
-        { name: 'ttl', label: 'Valid for', value: '365d', required: true },
+        { ...list, name: 'readable', label: 'May only read' },
       ],
       commands: it => [
         [
@@ -44,11 +55,11 @@ export const addUser = () =>
           it.role,
           ...volumes(it).flatMap(name => option('volume', name)),
           '--ttl',
-          it.ttl,
+          exactTime(Number(it.ttl)),
         ],
       ],
       changes: it => [
-        ['POST', 'users', { name: it.name, role: it.role, volumes: volumes(it), ttl_ms: parseTime(it.ttl) }],
+        ['POST', 'users', { name: it.name, role: it.role, volumes: volumes(it), ttl_ms: Number(it.ttl) }],
       ],
       secret: ({ user: name, secret }) =>
         secret
@@ -87,9 +98,9 @@ export const revoke = ({ id, user: name }) =>
 
 /** @param {Row} token */
 export const revokeToken = ({ id }) =>
-  action('Revoke', `token ${id}`, 'revoke_join_token', () =>
+  action('Revoke', `ticket ${id}`, 'revoke_join_token', () =>
     ask({
-      title: 'Revoke the token',
+      title: 'Revoke the ticket',
       commands: () => [['token', 'revoke', id]],
       changes: () => [['DELETE', `join-tokens/${id}`]],
     }),

@@ -6,9 +6,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::Serialize;
+use torus_blockstore::ErasureCode;
 use torus_client::peers::network::{HostPath, paths_of};
 use torus_client::records::backups::{MirrorRecord, mirror};
-use torus_client::records::status::{self, HostsRecord, JobRecord, PeersRecord, RedundancyRecord};
+use torus_client::records::status::{
+    self, DefaultRecord, HostsRecord, JobRecord, PeersRecord, RedundancyRecord,
+};
 use torus_client::records::to_json;
 use torus_client::status::events::Event;
 use torus_client::status::group::Group;
@@ -16,7 +19,7 @@ use torus_client::status::overview::Store;
 use torus_client::status::peers::Row;
 use torus_client::status::problems::{Problem, ProblemCode, Severity};
 use torus_client::status::trends::{Point, Span};
-use torus_client::volumes::settings::{self, Json, Setting};
+use torus_client::volumes::settings::{self, DefaultsRecord, Json, Setting};
 use torus_metadata::Activity;
 use uuid::Uuid;
 
@@ -39,6 +42,7 @@ struct Page<'a> {
     events: &'a [Event],
     /// What forms offer.
     settings: Vec<SettingRow>,
+    codes: [String; ErasureCode::ALL.len()],
     #[serde(flatten)]
     storage: Option<Storage<'a>>,
 }
@@ -59,8 +63,8 @@ struct SettingRow {
     field: &'static str,
     kind: &'static str,
     help: &'static str,
-    /// What the help says about its default, if it has one.
-    default: Option<&'static str>,
+    /// Whether the cluster has a default for it.
+    has_default: bool,
     /// The value of the option that removes it.
     off: String,
 }
@@ -84,6 +88,16 @@ struct Storage<'a> {
     /// The backups, restores and imports in progress.
     transfers: Vec<JobRecord>,
     mirrors: Vec<MirrorRecord>,
+    defaults: Defaults,
+}
+
+/// What a new volume gets.
+#[derive(Serialize)]
+struct Defaults {
+    replication: u32,
+    #[serde(flatten)]
+    settings: DefaultsRecord,
+    schedules: Vec<DefaultRecord>,
 }
 
 #[derive(Serialize)]
@@ -129,6 +143,7 @@ pub(super) fn json(sample: &Sample, daemon: &str, cut_off_ms: Option<u64>) -> By
         quorum: sample.overview.as_ref().map(|it| it.quorum()),
         events: &sample.events[..sample.events.len().min(EVENTS)],
         settings: settings::TABLE.iter().map(setting).collect(),
+        codes: ErasureCode::ALL.map(|it| it.to_string()),
         storage: sample.store().map(|store| storage(sample, store, &activity)),
     };
     to_json(page).to_string().into()
@@ -157,7 +172,7 @@ fn setting(row: &Setting) -> SettingRow {
         field: row.field.name,
         kind,
         help: row.help,
-        default: row.default.map(|it| it.help),
+        has_default: row.default.is_some(),
         off: settings::removing_word(row).unwrap_or("off".to_owned()),
     }
 }
@@ -185,5 +200,10 @@ fn storage<'a>(sample: &Sample, store: &'a Store, activity: &Activity) -> Storag
         volumes: verdicts.iter().map(|it| VolumeRow::new(it, store, activity)).collect(),
         transfers: backups.jobs.iter().map(|it| status::job(&it.value, backups)).collect(),
         mirrors: backups.mirrors.iter().map(|it| mirror(it, backups)).collect(),
+        defaults: Defaults {
+            replication: metadata.ring.replication,
+            settings: settings::defaults(&metadata.defaults),
+            schedules: backups.defaults.iter().map(status::default).collect(),
+        },
     }
 }

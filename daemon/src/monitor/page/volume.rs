@@ -25,6 +25,8 @@ struct VolumePage<'a> {
     info: ListedRecord,
     /// The heading and the text of each.
     settings: Vec<(&'static str, Option<String>)>,
+    /// `None` if it has as many as the cluster's default says.
+    own_copies: Option<u32>,
     now: Load<'a>,
     /// The bytes that it has read and written in each minute of the last hour.
     load: Vec<[u64; 2]>,
@@ -79,6 +81,7 @@ pub(in crate::monitor) fn json(sample: &Sample, name: &str) -> Bytes {
             row: VolumeRow::new(&found, store, &activity),
             info: judged(volume, verdict, &store.metadata),
             settings: settings::describe(volume).into(),
+            own_copies: volume.block_spec.copies(),
             now: Load::of(volume, &activity, None),
             load: load(&activity, [volume.id]),
             slowness: slowness::reasons(volume, store, &sample.problems, &activity),

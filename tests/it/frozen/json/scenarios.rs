@@ -413,7 +413,7 @@ fn drop_new_fields(page: &mut Value) {
     let remove = |object: &mut Value, names: &str| {
         object.as_object_mut().unwrap().retain(|name, _| !names.split(' ').any(|it| it == name));
     };
-    remove(page, "daemon settings redundancy paths maintenance transfers mirrors");
+    remove(page, "daemon settings codes defaults redundancy paths maintenance transfers mirrors");
     remove(&mut page["summary"], "balanced blocks_to_move");
     for (list, names) in [
         ("problems", "subject since_ms hosts volumes"),
