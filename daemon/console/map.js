@@ -50,7 +50,7 @@ export function hostBadges(cluster, { name, peers }) {
 function tile(cluster, peer) {
   const [severity, state] = stateOf(cluster, peer);
   const percent = peer.used == null ? null : Math.round((100 * peer.used) / peer.size);
-  const title = `Peer ${handle(peer)}, ${peer.data_dir}: ${state}, ${bytes(peer.used ?? 0)} of ${bytes(peer.size)} used`;
+  const title = `Disk ${handle(peer)}, ${peer.data_dir}: ${state}, ${bytes(peer.used ?? 0)} of ${bytes(peer.size)} used`;
   return element(
     `a.tile.${severity}`,
     { 'data-key': handle(peer), href: href(['hosts'], { q: peer.host }), title },
@@ -74,8 +74,7 @@ export const map = cluster =>
     'div.map',
     {},
     hostsOf(cluster).map(host => {
-      const [disks, votes] = [host.peers.filter(it => it.size), host.peers.map(it => it.vote)];
-      const role = votes.includes('leader') ? 'leader' : votes.includes('voter') && 'voter';
+      const disks = host.peers.filter(it => it.size);
       return element(
         'article.host',
         { 'data-key': host.name },
@@ -83,12 +82,12 @@ export const map = cluster =>
           'header',
           {},
           element('h3', {}, link(host.name, ['hosts'], { q: host.name })),
-          element('small', {}, [host.peers[0].zone, role].filter(Boolean).join(', ')),
+          element('small', {}, host.peers[0].zone),
         ),
         element(
           'div.tiles',
           {},
-          disks.length ? disks.map(it => tile(cluster, it)) : element('small', {}, 'It only votes.'),
+          disks.length ? disks.map(it => tile(cluster, it)) : element('small', {}, 'It stores no data.'),
         ),
         element('p.badges', {}, hostBadges(cluster, host)),
       );
@@ -99,16 +98,17 @@ export const map = cluster =>
 export function rebuild({ redundancy, summary }) {
   const { blocks, incomplete_blocks, missing_bytes, bytes_per_second, seconds_left } = redundancy;
   const all = Object.values(blocks).reduce((sum, it) => sum + it, 0);
-  const moving = summary.blocks_to_move > 0 && `Moving ${count(summary.blocks_to_move, 'block')} to other disks.`;
+  const moving =
+    summary.blocks_to_move > 0 && `Moving data to other disks: ${count(summary.blocks_to_move, 'block')} left.`;
   if (!incomplete_blocks) return moving && element('p.rebuild', {}, moving);
-  const lack = `${count(incomplete_blocks, 'block')} with too few copies, ${bytes(missing_bytes)} to copy.`;
+  const lack = `${bytes(missing_bytes)} of copies are missing.`;
   if (seconds_left == null) return element('p.rebuild', {}, `Not rebuilding now: ${lack}`);
   return element(
     'p.rebuild',
     {},
     element('progress', {
       value: Math.max(0, 1 - incomplete_blocks / Math.max(all, 1)),
-      'aria-label': 'Blocks with all their copies',
+      'aria-label': 'Data with all its copies',
     }),
     element(
       'span',

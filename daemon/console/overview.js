@@ -7,6 +7,7 @@ import { chart } from './chart.js';
 import { element } from './dom.js';
 import { bytes, capitalised, count, latency, rate, span, whole } from './format.js';
 import { map, rebuild } from './map.js';
+import { nextStep } from './next.js';
 import { SEVERITIES, headline, problemCard } from './problems.js';
 import { card, facts, faint, link, tabs, volumeLink, withNote } from './widgets.js';
 
@@ -16,6 +17,8 @@ const SPANS = ['hour', 'day', 'month'];
 /** Further ones are folded away, so that the map stays on the first screen. */
 const PROBLEMS_SHOWN = 3;
 const LINES = 4;
+/** Events of the voters, which need nothing from the user. The page Activity has them. */
+const ROUTINE = ['new-leader', 'group-changed'];
 
 /** @type {import('./chart.js').Chart[]} */
 const CHARTS = [
@@ -62,7 +65,7 @@ function figures({ summary, volumes }) {
         'Hosts that may fail',
         withNote(
           `${summary.hosts.may_fail} of ${summary.hosts.count}`,
-          `${summary.up} of ${count(summary.count, 'peer')} up`,
+          `${summary.up} of ${count(summary.count, 'disk')} up`,
         ),
       ],
       [
@@ -82,7 +85,7 @@ function charts() {
   const { value: period, error } = read(`charts/${chosen}/page.json`, 10000);
   const note = period && element('small', {}, `Means over ${span(period.step_ms)}`);
   return card(
-    'History',
+    'Load and space',
     [
       note,
       tabs(
@@ -97,8 +100,7 @@ function charts() {
           CHARTS.map(it => chart(it, period)),
         )
       : faint(error?.message ?? 'Reading…'),
-    period?.points.length === 0 &&
-      faint('The history begins when all daemons are upgraded and the cluster has a leader.'),
+    period?.points.length === 0 && faint('There are no figures yet.'),
   );
 }
 
@@ -138,6 +140,8 @@ export function overview(cluster) {
     it.severity !== 'notice' && problems.find((/** @type {Row} */ other) => other.code === it.code) === it;
   const shown = problems.filter(isFirst).slice(0, PROBLEMS_SHOWN);
   const rest = problems.filter((/** @type {Row} */ it) => !shown.includes(it));
+  const next = nextStep(cluster);
+  const events = cluster.events.filter((/** @type {Row} */ it) => !ROUTINE.includes(it.kind));
   const cards = (/** @type {Row[]} */ all) => all.map(it => problemCard(cluster, it));
   return [
     element(
@@ -147,10 +151,10 @@ export function overview(cluster) {
         'h1',
         { 'aria-live': 'polite' },
         headline(cluster),
-        health === 'healthy' && element('span', {}, ' There is nothing to do.'),
+        health === 'healthy' && !next && element('span', {}, ' There is nothing to do.'),
       ),
       summary?.receivers === 0 &&
-        element('small', {}, 'Nobody is told when a problem begins. ', link('Add a receiver', ['settings'])),
+        element('small', {}, 'Nobody is told when a problem begins. ', link('Set up notifications', ['settings'])),
     ),
     problems.length > 0 &&
       element(
@@ -165,21 +169,16 @@ export function overview(cluster) {
             cards(rest),
           ),
       ),
-    summary && [
-      figures(cluster),
-      card(
-        'Hosts',
-        element('small', {}, cluster.quorum.replace(/^Metadata +/, 'Metadata: ')),
-        rebuild(cluster),
-        map(cluster),
+    next,
+    summary && [figures(cluster), card('Hosts', link('All disks', ['hosts']), rebuild(cluster), map(cluster))],
+    cluster.volumes?.length !== 0 && [
+      charts(),
+      element(
+        'div.halves',
+        { 'data-key': 'lists' },
+        summary && busiest(cluster.volumes),
+        card('Latest events', link('All events', ['activity']), eventList(events.slice(0, LINES))),
       ),
     ],
-    charts(),
-    element(
-      'div.halves',
-      { 'data-key': 'lists' },
-      summary && busiest(cluster.volumes),
-      card('Latest events', link('All events', ['activity']), eventList(cluster.events.slice(0, LINES))),
-    ),
   ];
 }

@@ -11,6 +11,7 @@ import { badge, commas, link, now, volumeLink, withCommands } from './widgets.js
 /** @type {Record<string, string>} */
 export const SEVERITIES = { healthy: 'good', degraded: 'warning', unavailable: 'critical' };
 const VOLUMES_NAMED = 4;
+const OUTAGES = ['peer-down', 'store-failed', 'no-leader', 'no-quorum'];
 
 /** @param {Row} problem */
 export const problemKey = problem => `${problem.code} ${problem.subject}`.trim();
@@ -22,8 +23,10 @@ export const isAboutSpace = ({ code }) =>
  * As in notifications: one full or damaged volume is critical, but the cluster still serves the others.
  * @param {Row} cluster
  */
-export const headline = cluster =>
-  `The cluster is ${cluster.health === 'unavailable' && !lacksMajority(cluster) ? 'in a critical state' : cluster.health}.`;
+export function headline(cluster) {
+  if (cluster.health !== 'unavailable' || lacksMajority(cluster)) return `The cluster is ${cluster.health}.`;
+  return `The cluster is ${cluster.problems[0].code === 'volume-full' ? 'out of space' : 'in a critical state'}.`;
+}
 
 /**
  * What is wrong, and what to do. Messages have a colon between the two.
@@ -35,6 +38,24 @@ export function parts({ message }) {
 }
 
 /**
+ * Whether volumes still work, if a problem is about hosts or disks that are down.
+ * @type {(cluster: Row, problem: Row) => string | undefined}
+ */
+function consequence(cluster, { code }) {
+  if (!OUTAGES.includes(code)) return;
+  if (!cluster.volumes || lacksMajority(cluster)) return 'No volume can be opened, and those in use will stop.';
+  const all = /** @type {Row[]} */ (cluster.volumes);
+  const stopped = all.filter(it => ['unavailable', 'damaged', 'full'].includes(it.state));
+  if (stopped.length === 1) return `Volume ${stopped[0].name} does not work.`;
+  if (stopped.length) return `${stopped.length} of ${count(all.length, 'volume')} do not work.`;
+  if (all.some(it => it.state === 'unknown')) return 'It is not known yet whether all volumes work.';
+  if (all.length) return 'All volumes still work.';
+}
+
+/** @type {(cluster: Row, problem: Row) => string} */
+const title = (cluster, problem) => [consequence(cluster, problem), parts(problem)[0]].filter(Boolean).join(' ');
+
+/**
  * The view in which something can be done.
  * @type {(cluster: Row, problem: Row) => [text: string, href: string] | undefined}
  */
@@ -42,19 +63,19 @@ function remedy(cluster, { code, subject, hosts, volumes }) {
   const peer = cluster.peers?.find((/** @type {Row} */ it) => String(it.id) === subject && it.size);
   if (peer && ['store-failed', 'disk-slow'].includes(code))
     return ['Replace the disk', href(['hosts', 'replace', subject])];
-  if (isAboutSpace({ code })) return ['See what takes the space', href(['volumes'], { 'volumes-by': '-Used' })];
+  if (isAboutSpace({ code })) return ['Add a disk or a host', href(['hosts', 'add'])];
   if (hosts.length) return [`Show ${hosts[0]}`, href(['hosts'], { q: hosts[0] })];
   if (/too-few|no-spare/.test(code)) return ['Add a host', href(['hosts', 'add'])];
   if (volumes.length === 1) return [`Show ${volumes[0]}`, href(['volume', volumes[0]])];
   if (/^(backup|mirror|store|job)-/.test(code)) return ['Show the backups', href(['backups'])];
   if (/^(notify|credentials|maintenance)/.test(code)) return ['Show the settings', href(['settings'])];
-  if (code.startsWith('peer-')) return ['Show the hosts', href(['hosts'])];
+  if (code.startsWith('peer-') || code === 'no-storage') return ['Show the hosts', href(['hosts'])];
 }
 
 /** @type {(cluster: Row, problem: Row) => HTMLElement} */
 export function problemCard(cluster, problem) {
   const { severity, since_ms, volumes, commands } = problem;
-  const [[what, task], next] = [parts(problem), remedy(cluster, problem)];
+  const [[, task], next] = [parts(problem), remedy(cluster, problem)];
   const all =
     volumes.length > VOLUMES_NAMED &&
     link(count(volumes.length, 'volume'), ['volumes'], { problem: problemKey(problem) });
@@ -64,7 +85,7 @@ export function problemCard(cluster, problem) {
     element(
       'div',
       {},
-      element('h2', {}, withCommands(what, commands)),
+      element('h2', {}, withCommands(title(cluster, problem), commands)),
       task && element('p', {}, withCommands(task, commands)),
       element(
         'p.about',
@@ -72,6 +93,7 @@ export function problemCard(cluster, problem) {
         badge(severity, severity),
         since_ms && element('time', { title: time(since_ms) }, `for ${span(now() - since_ms)}`),
         volumes.length > 0 && element('span', {}, 'affects ', all || commas(volumes.map(volumeLink))),
+        isAboutSpace(problem) && link('See what takes the space', ['volumes'], { 'volumes-by': '-Used' }),
       ),
     ),
     next && element('a.button', { href: next[1] }, next[0]),
@@ -88,6 +110,6 @@ export const banner = cluster =>
     `p.banner.${SEVERITIES[cluster.health]}`,
     { 'data-key': 'banner' },
     element('b', {}, headline(cluster)),
-    ` ${parts(cluster.problems[0])[0]}. `,
+    ` ${title(cluster, cluster.problems[0])}. `,
     link('What to do', ['']),
   );

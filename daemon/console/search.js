@@ -32,7 +32,7 @@ function entries(cluster, menu) {
     ...volumes.map(it => ({ kind: 'volume', name: it.name, href: href(['volume', it.name]), texts: textsOf(it) })),
     ...peers.map(it => ({
       kind: 'disk',
-      name: `Peer ${handle(it)}: ${it.data_dir} on ${it.host}`,
+      name: `Disk ${handle(it)}: ${it.data_dir} on ${it.host}`,
       href: href(['hosts'], { q: it.host }),
       texts: [it.device, it.address],
     })),

@@ -6,10 +6,12 @@ import { read } from './api.js';
 import { chart } from './chart.js';
 import { element } from './dom.js';
 import { bytes, capitalised, count, latency, rate, scheduleText, whole } from './format.js';
+import { isUnused } from './next.js';
 import { problemCard } from './problems.js';
 import { REFRESH_MS } from './session.js';
 import { table, text, word } from './table.js';
 import { timeline } from './timeline.js';
+import { usage } from './usage.js';
 import { TRASH, backupAge, owner } from './volumes.js';
 import {
   ago,
@@ -196,6 +198,7 @@ export function volume(cluster, [name = '']) {
       .filter((/** @type {Row} */ it) => it.volumes.includes(name))
       .map((/** @type {Row} */ it) => problemCard(cluster, { ...it, volumes: [] })),
     transfers(page.jobs),
+    isUnused(row) && usage(own),
     element(
       'div.halves',
       { 'data-key': 'halves' },
@@ -208,5 +211,6 @@ export function volume(cluster, [name = '']) {
       speed(cluster, page),
     ),
     timeline(cluster, name, own, info.snapshots),
+    !isUnused(row) && usage(own),
   ];
 }

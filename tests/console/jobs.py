@@ -343,7 +343,7 @@ def work_with_a_host_down(it: Console, lab: Lab) -> None:
     it.go("")
     card = it.view.locator(".problem", has_text="node-3").first
     expect(card).to_contain_text(
-        re.compile(r"is down.*for \d+ (s|min).*affects \d+ volumes")
+        re.compile(r"^All volumes still work. Host node-3.*is down.*for \d+ (s|min).*affects \d+ volumes")
     )
     expect(it.view.locator(".tile.critical")).to_have_count(2)
     expect(it.view.locator(".plot circle").first).to_be_visible()
@@ -430,6 +430,7 @@ def lose_the_majority_and_then_the_daemon(it: Console, lab: Lab) -> None:
         lab.kill(f"node-{host}.")
     it.go("")
     it.shows("The cluster is unavailable")
+    it.shows("No volume can be opened")
     it.check("the overview without a majority")
     it.go("volumes")
     it.refuses("Create a volume", "Changes need a majority")
