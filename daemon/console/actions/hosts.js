@@ -175,9 +175,10 @@ export const createTicket = (cluster, keep, style) =>
     () =>
       ask({
         title: 'Create a ticket for a new host',
-        note: 'It lets one host join within an hour. Keep it secret: that host gets the key of the cluster.',
+        note: 'It lets hosts join within an hour. Keep it secret: each gets the key of the cluster.',
         commands: () => [['host', 'ticket']],
-        changes: () => [['POST', 'join-tokens', {}]],
+        // As 'torusctl host ticket' does. An attempt that fails uses it too.
+        changes: () => [['POST', 'join-tokens', { uses: 100 }]],
         secret: ({ secret }) => {
           if (!secret) return element('p', {}, 'The answer with the ticket was lost. Create another one.');
           keep?.(joinCommand(cluster, secret));
