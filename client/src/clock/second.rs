@@ -216,7 +216,8 @@ mod tests {
             add a time of day, like 14:03
             CEST is not the time zone of this host at that time; write a time like 14:03 or '14:03 +01:00'"#]]
         .assert_eq(&errors.map(Result::unwrap_err).join("\n"));
-        let others = "|14|10m|10 ago|25:00|2:03 +01:00 cet|13:03 pm|mon 14:03|Feb 30 14:03|Jan 2|@-1|@|1960-01-01 00:00|99 years ago|\
+        let others = "|14|10m|10 ago|25:00|2:03 +01:00 cet|13:03 pm|mon 14:03|\
+                      Feb 30 14:03|Jan 2|@-1|@|1960-01-01 00:00|99 years ago|\
                       \u{fc}\u{fc}- :|@1798872473000";
         for text in others.split('|') {
             assert_eq!(in_berlin(text).as_deref().map_err(|it| &**it), Err(FORMS), "{text}");

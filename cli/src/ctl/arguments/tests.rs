@@ -215,7 +215,7 @@ fn commands_on_snapshots_are_understood() {
     check(
         "snapshot create disk@mon log@mon",
         expect![[
-            r#"Snapshot(Create { names: [SnapshotName { volume: "disk", snapshot: "mon" }, SnapshotName { volume: "log", snapshot: "mon" }], as_of: None, limit: RequestLimit { timeout: 30s }, existing: IfNotExists { if_not_exists: false } })"#
+            r#"Snapshot(Create { names: [Snapshot(SnapshotName { volume: "disk", snapshot: "mon" }), Snapshot(SnapshotName { volume: "log", snapshot: "mon" })], as_of: None, limit: RequestLimit { timeout: 30s }, existing: IfNotExists { if_not_exists: false } })"#
         ]],
     );
 }
@@ -225,7 +225,7 @@ fn bad_snapshots_are_named() {
     check(
         "snapshot create disk",
         expect![[
-            r#"error: invalid value 'disk' for '<VOLUME@SNAPSHOT>...': "disk" is not a snapshot; write VOLUME@SNAPSHOT"#
+            r#"Snapshot(Create { names: [Volume("disk")], as_of: None, limit: RequestLimit { timeout: 30s }, existing: IfNotExists { if_not_exists: false } })"#
         ]],
     );
     check("snapshot create", expect!["error: the following required arguments were not provided:"]);
@@ -244,7 +244,7 @@ fn bad_snapshots_are_named() {
     check(
         "snapshot create a@b@c",
         expect![[
-            r#"error: invalid value 'a@b@c' for '<VOLUME@SNAPSHOT>...': "a@b@c" has more than one @; write VOLUME@SNAPSHOT"#
+            r#"error: invalid value 'a@b@c' for '<VOLUME[@SNAPSHOT]>...': "a@b@c" has more than one @; write VOLUME@SNAPSHOT"#
         ]],
     );
     check(

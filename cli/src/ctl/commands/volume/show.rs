@@ -236,9 +236,9 @@ mod tests {
             volume(2, "disk", Some("host-1 (torusblk 77)")),
         ]);
         expect![[r#"
-            NAME          SIZE  USED  REPLICATION  SNAPSHOTS  STATE    IN USE BY
-            myVolume  10.0 GiB   0 B            2          0  healthy  -
-            disk      10.0 GiB   0 B            2          0  healthy  host-1 (torusblk 77)
+            NAME          SIZE  USED  COPIES  SNAPSHOTS  STATE    IN USE BY
+            myVolume  10.0 GiB   0 B       2          0  healthy  -
+            disk      10.0 GiB   0 B       2          0  healthy  host-1 (torusblk 77)
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
         expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"history_budget":null,"history_min_ms":null,"history_ms":null,"home":"none","home_host":null,"hosts_may_fail":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"lost_client":null,"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"state":"healthy","state_reason":null,"state_since_ms":null,"used":0,"waits_for":[],"windows":[]}"#]].assert_eq(&records::to_json(records::volumes::listed(&metadata.volumes[1], &metadata)).to_string());
@@ -287,10 +287,10 @@ mod tests {
         let left = volume(4, "new.importing-1a2b3c4d", None);
         let metadata = with(vec![disk.clone(), clone_of(&disk, 2, "copy"), left]);
         expect![[r#"
-            NAME                        SIZE  USED  REPLICATION  SNAPSHOTS  CLONE OF  STATE    IN USE BY
-            disk                    10.0 GiB   0 B            2          2  -         unknown  -
-            copy                    10.0 GiB   0 B            2          0  disk@mon  healthy  -
-            new.importing-1a2b3c4d  10.0 GiB   0 B            2          0  -         healthy  -
+            NAME                        SIZE  USED  COPIES  SNAPSHOTS  CLONE OF  STATE    IN USE BY
+            disk                    10.0 GiB   0 B       2          2  -         unknown  -
+            copy                    10.0 GiB   0 B       2          0  disk@mon  healthy  -
+            new.importing-1a2b3c4d  10.0 GiB   0 B       2          0  -         healthy  -
             An interrupted import left new.importing-1a2b3c4d: 'torusctl volume delete new.importing-1a2b3c4d' deletes it.
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
