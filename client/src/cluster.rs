@@ -28,6 +28,7 @@ use crate::advice::{denied, failed, refused, unconfirmed};
 use crate::connection::{Connection, Reached, admin_client, find_member};
 use crate::credentials::check_plain;
 use crate::credentials::request::{self, Answer, Request};
+use crate::local_daemons::{has_package, local_addresses};
 use crate::name::id_in;
 use crate::{Code, Failure};
 
@@ -228,10 +229,16 @@ impl Cluster {
             Code::Unavailable,
             format!("no daemon answers at {}{reason}", addresses.join(", ")),
         )
-        .with_hint(
-            "start one with 'torusd --data-dir DIR --peer-address HOST:PORT', or name \
-             one with -C HOST:PORT",
-        ))
+        .with_hint(match self.addresses == local_addresses() && has_package() {
+            true => {
+                "if this host is in a cluster, check its disk with 'sudo torusctl disk list', and name \
+                 another host with -C HOST; if not, run 'sudo torusctl host init DISK' or 'host join'"
+            }
+            false => {
+                "start one with 'torusd --data-dir DIR --peer-address HOST:PORT', or name \
+                 one with -C HOST:PORT"
+            }
+        }))
     }
 
     /// The fingerprint of the authority that signs the certificates of the cluster.

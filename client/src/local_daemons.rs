@@ -16,6 +16,11 @@ pub fn config_file(port: u16) -> PathBuf {
     Path::new(CONFIG_DIR).join(format!("{port}.toml"))
 }
 
+/// Whether the package is installed, with which `torusctl` sets up the daemons.
+pub(crate) fn has_package() -> bool {
+    Path::new(CONFIG_DIR).with_file_name("torusd.toml").exists()
+}
+
 /// The ports of the daemons, in ascending order.
 pub fn ports() -> io::Result<Vec<u16>> {
     ports_in(Path::new(CONFIG_DIR))

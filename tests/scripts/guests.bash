@@ -49,8 +49,8 @@ create_hosts() { # PACKAGE: it is put into the home of ann
   local n
   mmdebstrap --variant=minbase --include=systemd-sysv,udev,kmod,sudo,adduser,iproute2,e2fsprogs,fdisk \
     bookworm "$folder/root" >"$folder/install.log" 2>&1 || fail 'Debian cannot be installed'
+  cp "$1" "$folder/root/etc/skel/"
   prepare_root "$folder/root"
-  cp "$1" "$folder/root/home/ann/"
   start network unshare --net sleep infinity
   wait_for 10 sh -c "[ \$(readlink /proc/${pids[network]}/ns/net) != $(readlink /proc/self/ns/net) ]"
   in_network=(nsenter --net --target "${pids[network]}")

@@ -159,7 +159,7 @@ pub(super) async fn unmount(target: &str) -> Result<String, Failure> {
     let by_folder = all.iter().filter(|(_, point)| Some(point) == folder.as_ref()).map(|it| &it.0);
     let Some(name) = by_name.filter(|name| *name == target).chain(by_folder).next() else {
         return Err(Failure::new(Code::NotFound, format!("no volume is mounted as {target}"))
-            .with_hint("'torusblk list' shows those that are"));
+            .with_hint("name a volume or a snapshot that 'torusblk list' shows"));
     };
     for point in disks.iter().filter(|it| it.volume == *name).flat_map(|it| it.mounts.iter().rev())
     {

@@ -164,6 +164,7 @@ pub(crate) enum Command {
     /// Show the round trip, the loss and the packet size between all hosts
     Network,
     /// Show what has happened to the cluster, and who changed what
+    #[command(alias = "log")]
     Events(EventsArguments),
     /// Get mail, or have a webhook or a program called, when a problem begins or ends
     #[command(subcommand)]

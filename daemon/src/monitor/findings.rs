@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use torus_client::clock::utc;
+use torus_client::peers::rings::copies;
 use torus_client::status::causes::extent;
 use torus_client::status::group::Group;
 use torus_client::status::overview::Store;
@@ -159,11 +160,16 @@ impl Findings<'_> {
         if safety.redundancy.incomplete > 0 {
             self.add("copies".to_owned(), "copies-missing", safety.line());
         } else if all_count && safety.is_complete() && peers.blocks_to_move == 0 {
-            self.add(
-                "copies".to_owned(),
-                "copies-restored",
-                "all blocks have all their copies again".to_owned(),
-            );
+            let ring = &store.metadata.ring;
+            let text = match (copies(ring), u64::from(ring.replication)) {
+                (found, wanted) if found < wanted => {
+                    format!(
+                        "blocks have only {found} of their {wanted} copies, one on each disk that is left"
+                    )
+                }
+                _ => "all blocks have all their copies again".to_owned(),
+            };
+            self.add("copies".to_owned(), "copies-restored", text);
         }
         self.of_volumes(store);
     }

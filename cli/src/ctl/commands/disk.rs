@@ -51,7 +51,10 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
             let _lock = lock()?;
             let target = dir.as_deref().map(|dir| Target::of(dir, new)).transpose()?;
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
-            let old = host.find(old)?;
+            let old = host.find(old).map_err(|failure| match dir {
+                None => failure.with_hint("name the old disk first, and then the new one"),
+                Some(_) => failure,
+            })?;
             let target = target.unwrap_or_else(|| Target::Directory(old.dir.clone()));
             let replaced = Some((old, *loss));
             let check = async |it: &Cluster| {

@@ -182,7 +182,11 @@ async fn resize(
         size::of_volume(former),
         size::of_volume(size),
     );
-    Ok(Report::new(text, VolumeResult::Resized { name, size, former_size: former })
-        .with_changed(size != former)
-        .with_warnings(resized.warnings))
+    let mut report = Report::new(text, VolumeResult::Resized { name, size, former_size: former });
+    if size > former {
+        report = report.with_next_step(format!(
+            "grow its file system, as with 'sudo resize2fs /dev/torus/{name}'"
+        ));
+    }
+    Ok(report.with_changed(size != former).with_warnings(resized.warnings))
 }

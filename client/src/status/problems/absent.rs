@@ -221,7 +221,10 @@ fn of_absent(
         or(format!(", or if it is gone for good, run 'torusctl peer remove {handle} --force'"));
     let (code, message) = match state {
         State::Up => return None,
-        State::Down => (PeerDown, format!("{name} is down: start it or check its network{remove}")),
+        State::Down => (
+            PeerDown,
+            format!("{name} is down: start it, or check its disk and its network{remove}"),
+        ),
         State::Unresolved => (
             PeerDown,
             format!(

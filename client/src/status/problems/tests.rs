@@ -50,8 +50,8 @@ fn a_ring_with_too_few_peers_has_too_few_copies() {
     expect![[r#"
         no-quorum: the leader has no majority: start peers until 2 of 2 voters are up; if they are gone for good, see 'torusctl recover --help'
         too-few-peers: 2 copies of each block need 2 peers, but 1 peer can store them: add peers, or run 'torusctl ring set-replication 1'
-        peer-down: peer 2 (127.0.0.1:40002) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40002 --force'
-        peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'"#]].assert_eq(&lines(&found));
+        peer-down: peer 2 (127.0.0.1:40002) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40002 --force'
+        peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'"#]].assert_eq(&lines(&found));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_voter_without_room_for_entries_is_not_part_of_the_majority() {
     assert_eq!(group.quorum(), "Metadata  3 voters, 2 up: no majority has free space\n");
     expect![[r#"
         no-quorum: too few voters have room for metadata, so nothing can be changed: free some space on the full metadata disks, or start the voters that are down
-        peer-down: peer 2 (127.0.0.1:40002) is down: start it or check its network"#]]
+        peer-down: peer 2 (127.0.0.1:40002) is down: start it, or check its disk and its network"#]]
     .assert_eq(&lines(&find(&group, None)));
 }
 
@@ -244,7 +244,7 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
         address-taken: another peer has the address of peer 3 (127.0.0.1:40003): give each its own address, or if it is gone for good, run 'torusctl peer remove 3 --force'
         address-taken: the daemon at the address of peer 3 (127.0.0.1:40003) has no metadata: start it with the peer's data directory; if only 'metadata' is missing there, restart it with --join; if all is lost, start it with an empty one, --join and a token, and then run 'torusctl peer replace 3 127.0.0.1:40003 --force'
         peer-down: peer 3 (127.0.0.1:40003) has damaged metadata, and gets it again when a majority of the voters runs without it: start them; if they are lost, see 'torusctl recover --help'
-        peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 3 --force'
+        peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 3 --force'
         peer-down: the name of peer 3 (127.0.0.1:40003) does not resolve: check DNS or /etc/hosts; the peer may be running
         store-failed: the store of peer 3 (127.0.0.1:40003) failed, so the peer counts as down: check its disk and its log, then restart its daemon unless it recovers, or if it is gone for good, run 'torusctl peer remove 3 --force'
         peer-unreachable: peer 3 (127.0.0.1:40003) is up, but cannot be reached from this host: check the network between them"#]].assert_eq(&lines(&found));
@@ -287,7 +287,7 @@ fn a_dead_peer_has_an_outlook() {
         healing,
         2,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network; otherwise its blocks are copied to other peers in 6m"
+            "peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network; otherwise its blocks are copied to other peers in 6m"
         ],
     );
     check_absence(
@@ -295,7 +295,7 @@ fn a_dead_peer_has_an_outlook() {
         healing,
         2,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks are being copied to other peers"
+            "peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks are being copied to other peers"
         ],
     );
     check_absence(
@@ -303,7 +303,7 @@ fn a_dead_peer_has_an_outlook() {
         healing,
         3,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks cannot be copied, because 3 copies need as many peers, hosts or zones, and 2 are left"
+            "peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks cannot be copied, because 3 copies need as many peers, hosts or zones, and 2 are left"
         ],
     );
     let maintenance = Healing { is_in_maintenance: true, ..healing };
@@ -312,7 +312,7 @@ fn a_dead_peer_has_an_outlook() {
         maintenance,
         2,
         expect![[r#"
-        peer-down: peer 3 (127.0.0.1:40003) is down: start it or check its network
+        peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network
         maintenance: during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster maintenance off' when it is over"#]],
     );
 }
@@ -328,21 +328,21 @@ fn a_dead_host_is_one_problem() {
         3,
         "a* a b* b c*! c!",
         expect![
-            "peer-down: host c (peers 5, 6) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove c:all --force'"
+            "peer-down: host c (peers 5, 6) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove c:all --force'"
         ],
     );
     check_hosts(
         2,
         "a@k* b@l* m/c@m*! m/d@m!",
         expect![
-            "peer-down: the machine of c and d (peers 3, 4) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove c:all d:all --force'"
+            "peer-down: the machine of c and d (peers 3, 4) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove c:all d:all --force'"
         ],
     );
     check_hosts(
         3,
         "a* a b* b c* c!",
         expect![
-            "peer-down: peer 6 (c:40006) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove c:40006 --force'"
+            "peer-down: peer 6 (c:40006) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove c:40006 --force'"
         ],
     );
     check_hosts(
@@ -350,8 +350,8 @@ fn a_dead_host_is_one_problem() {
         "a* a b! c! d*0 e*0",
         expect![[r#"
             peers-lost: writes need 2 hosts, and 1 is up: start peer 3 (b:40003), 4 (c:40004)
-            peer-down: peer 3 (b:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove b:40003 --force'
-            peer-down: peer 4 (c:40004) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove c:40004 --force'"#]],
+            peer-down: peer 3 (b:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove b:40003 --force'
+            peer-down: peer 4 (c:40004) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove c:40004 --force'"#]],
     );
 }
 
@@ -434,8 +434,8 @@ fn a_leader_without_a_majority_does_not_know_who_is_there() {
     expect![[r#"
         no-quorum: the leader has not reached a majority for 51 s: start peers until 2 of 3 voters are up; if they are gone for good, see 'torusctl recover --help'
         peers-lost: writes need 2 hosts, and 1 is up: start peer 2 (b:40002), 3 (c:40003)
-        peer-down: peer 2 (b:40002) is down: start it or check its network
-        peer-down: peer 3 (c:40003) is down: start it or check its network"#]].assert_eq(&lines(&find(&group, Some(&store))));
+        peer-down: peer 2 (b:40002) is down: start it, or check its disk and its network
+        peer-down: peer 3 (c:40003) is down: start it, or check its disk and its network"#]].assert_eq(&lines(&find(&group, Some(&store))));
     assert_eq!(store.peers.safety.line(), "not known while peers are down or sick");
 }
 

@@ -4,6 +4,7 @@
 //! credentials, so using it gives nobody more rights. Without such a peer, a token or the credentials of an admin
 //! are needed.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ use crate::system::cannot;
 
 /// The credentials exist only in this process. Moving the blocks of a large disk can take days.
 const VALID: Duration = Duration::from_secs(30 * 24 * 3600);
+/// How often a token is shown to daemons that time out.
+const ATTEMPTS: u32 = 5;
 
 /// The cluster at the start of a command.
 pub(super) struct Session {
@@ -142,22 +145,28 @@ pub(super) async fn redeem(
 ) -> Result<String, Failure> {
     let join = Request::Join { secret: token.secret };
     let mut reasons = Vec::new();
-    for address in addresses {
-        match request::ask_as_stranger(address.as_str(), Some(token.authority), &join).await {
-            Ok(Answer::Granted(keys)) => return Ok(keys),
-            Ok(Answer::Refused(why)) => {
-                return Err(Failure::new(
-                    Code::Forbidden,
-                    format!("{address} rejected the token: {why}"),
-                ));
+    // A busy host may miss the short limit for a connection.
+    for _ in 0..ATTEMPTS {
+        let mut may_pass = false;
+        reasons.clear();
+        for address in addresses {
+            match request::ask_as_stranger(address.as_str(), Some(token.authority), &join).await {
+                Ok(Answer::Granted(keys)) => return Ok(keys),
+                Ok(Answer::Refused(why)) => {
+                    let why = format!("{address} rejected the token: {why}");
+                    return Err(Failure::new(Code::Forbidden, why));
+                }
+                Ok(Answer::Later(why)) => reasons.push(format!("{address}: {why}")),
+                Err(error) => {
+                    may_pass |= error.kind() == ErrorKind::TimedOut;
+                    reasons.push(format!("{address}: {error}"));
+                }
             }
-            Ok(Answer::Later(why)) => reasons.push(format!("{address}: {why}")),
-            Err(error) => reasons.push(format!("{address}: {error}")),
+        }
+        if !may_pass {
+            break;
         }
     }
-    Err(Failure::new(
-        Code::Unavailable,
-        format!("no daemon of the token's cluster answers ({})", reasons.join(", ")),
-    )
-    .with_hint(advice))
+    let why = format!("no daemon of the cluster answers ({})", reasons.join(", "));
+    Err(Failure::new(Code::Unavailable, why).with_hint(advice))
 }

@@ -209,12 +209,14 @@ impl Disk {
         }
     }
 
+    /// `None` if its file system is not mounted. The directory is then on another one, usually that of the operating system.
+    pub(super) fn device(&self) -> Option<&str> {
+        let mount = self.mount.as_ref()?;
+        mount.device.as_deref().filter(|_| self.identity.is_some() || mount.point == self.dir)
+    }
+
     fn is_on(&self, device: &Path) -> bool {
-        // If its file system is not mounted, the directory is on another one, usually that of the operating system.
-        let mount =
-            self.mount.as_ref().filter(|it| self.identity.is_some() || it.point == self.dir);
-        let source = mount.and_then(|mount| mount.device.as_ref());
-        source.is_some_and(|it| Path::new(it).canonicalize().is_ok_and(|it| it == device))
+        self.device().is_some_and(|it| Path::new(it).canonicalize().is_ok_and(|it| it == device))
     }
 
     /// The address that the cluster knows, or else the configured one.

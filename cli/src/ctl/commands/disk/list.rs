@@ -51,7 +51,7 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
         let service_state = disk.service.state()?;
         rows.push(vec![
             disk.dir.display().to_string(),
-            cell(device(disk), "?"),
+            cell(disk.device(), "missing"),
             disk.service.to_string(),
             service_state.clone(),
             cell(row.and_then(|row| row.daemon.id), "-"),
@@ -114,7 +114,7 @@ pub(super) fn record(disk: &Disk) -> DiskRecord {
     let peer = disk.peer.as_ref();
     DiskRecord {
         data_dir: disk.dir.display().to_string(),
-        device: device(disk).map(str::to_owned),
+        device: disk.device().map(str::to_owned),
         service: disk.service.to_string(),
         config: disk.service.config_file().display().to_string(),
         id: peer.and_then(|peer| peer.id),
@@ -127,8 +127,4 @@ pub(super) fn record(disk: &Disk) -> DiskRecord {
 
 pub(super) fn http_address(disk: &Disk) -> Option<Address> {
     disk.config.ports().http.map(|port| disk.config.http_address_at(port))
-}
-
-fn device(disk: &Disk) -> Option<&str> {
-    disk.mount.as_ref()?.device.as_deref()
 }

@@ -62,7 +62,7 @@ fn each_thing_that_is_wrong_has_a_line() {
 
             To do:
             - the leader has no majority: start peers until 2 of 2 voters are up; if they are gone for good, see 'torusctl recover --help'
-            - peer 2 (127.0.0.1:40002) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40002 --force'
+            - peer 2 (127.0.0.1:40002) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40002 --force'
 
             Notes:
             - peer 3 (127.0.0.1:40003) is being drained: keep it running until its last 5.0 GiB have moved, which waits for the peers that are down, or undo that with 'torusctl peer add 127.0.0.1:40003'
@@ -88,8 +88,8 @@ fn without_a_leader_the_rest_is_unknown() {
 
             To do:
             - the metadata has no leader, so nothing can be changed: start peers until 2 of 2 voters are up; if they are gone for good, see 'torusctl recover --help'
-            - peer 1 (127.0.0.1:40001) is down: start it or check its network
-            - peer 3 (127.0.0.1:40003) is down: start it or check its network
+            - peer 1 (127.0.0.1:40001) is down: start it, or check its disk and its network
+            - peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network
         "#]],
     );
 }
@@ -119,8 +119,8 @@ fn without_a_majority_there_is_what_was_known_last() {
 
             To do:
             - the metadata has no leader, so nothing can be changed: start peers until 2 of 2 voters are up; if they are gone for good, see 'torusctl recover --help'
-            - peer 1 (127.0.0.1:40001) is down: start it or check its network
-            - peer 3 (127.0.0.1:40003) is down: start it or check its network
+            - peer 1 (127.0.0.1:40001) is down: start it, or check its disk and its network
+            - peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network
         "#]],
     );
 }
@@ -136,7 +136,7 @@ fn a_leader_that_confirms_nothing_is_a_problem() {
 #[test]
 fn programs_get_the_same() {
     let report = report(&overview(&[true, true, false], store(&[1, 2, 3], &[1, 2])));
-    expect![[r#"{"applied":120,"backups":{"defaults":[],"jobs":[],"volumes":[],"without_backup":[]},"block_size":524288,"block_spec":"crc,base","classes":[],"cluster":"00000000-0000-0000-0000-000000000007","cluster_name":null,"committed":120,"feature_level":11,"generation":1,"health":"degraded","hosts":{"count":1,"may_fail":0},"is_old":false,"joint":false,"layouts":[{"free":15032385536,"name":"2 copies","usable":30601641984,"volumes":2}],"leader":"127.0.0.1:40001","members":[{"address":"127.0.0.1:40001","applied":120,"feature_level":11,"id":1,"is_full":false,"lag":0,"role":"leader","snapshot_age_ms":65000,"state":"up","unsaved":20,"version":"0.1.0"},{"address":"127.0.0.1:40002","applied":120,"feature_level":11,"id":2,"is_full":false,"lag":1,"role":"voter","snapshot_age_ms":65000,"state":"up","unsaved":20,"version":"0.1.0"},{"address":"127.0.0.1:40003","applied":null,"feature_level":null,"id":3,"is_full":false,"lag":null,"role":"learner","snapshot_age_ms":null,"state":"down","unsaved":null,"version":null}],"peers":{"count":3,"days_left":null,"free":15032385536,"size":42949672960,"up":2,"usable":30601641984,"used":10737418240},"problems":[{"code":"peer-down","commands":["torusctl peer remove 127.0.0.1:40003 --force"],"message":"peer 3 (127.0.0.1:40003) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'","severity":"warning"}],"protection":[{"cold_code":null,"replication":2,"survives":{"disks":0,"hosts":0},"volumes":["myVolume","disk"]}],"quorum_acked_ms":40,"redundancy":{"blocks":{"1":0,"2":0,"3":0,"4_or_more":0},"blocks_on_one_host":0,"bytes_per_second":0,"coded_blocks":0,"incomplete_blocks":0,"missing_bytes":0,"seconds_left":null,"unreadable_blocks":0},"revision":9,"ring":{"balanced":false,"blocks_to_move":0,"kind":"ketama","peers":3,"replication":2,"version":2},"sessions":4,"term":2,"volumes":{"count":2,"history_bytes":0,"in_use":1,"size":21474836480,"states":{"damaged":0,"degraded":0,"full":0,"healthy":2,"unavailable":0,"unknown":0}},"voters_max":5}"#]].assert_eq(&report.json.to_string());
+    expect![[r#"{"applied":120,"backups":{"defaults":[],"jobs":[],"volumes":[],"without_backup":[]},"block_size":524288,"block_spec":"crc,base","classes":[],"cluster":"00000000-0000-0000-0000-000000000007","cluster_name":null,"committed":120,"feature_level":11,"generation":1,"health":"degraded","hosts":{"count":1,"may_fail":0},"is_old":false,"joint":false,"layouts":[{"free":15032385536,"name":"2 copies","usable":30601641984,"volumes":2}],"leader":"127.0.0.1:40001","members":[{"address":"127.0.0.1:40001","applied":120,"feature_level":11,"id":1,"is_full":false,"lag":0,"role":"leader","snapshot_age_ms":65000,"state":"up","unsaved":20,"version":"0.1.0"},{"address":"127.0.0.1:40002","applied":120,"feature_level":11,"id":2,"is_full":false,"lag":1,"role":"voter","snapshot_age_ms":65000,"state":"up","unsaved":20,"version":"0.1.0"},{"address":"127.0.0.1:40003","applied":null,"feature_level":null,"id":3,"is_full":false,"lag":null,"role":"learner","snapshot_age_ms":null,"state":"down","unsaved":null,"version":null}],"peers":{"count":3,"days_left":null,"free":15032385536,"size":42949672960,"up":2,"usable":30601641984,"used":10737418240},"problems":[{"code":"peer-down","commands":["torusctl peer remove 127.0.0.1:40003 --force"],"message":"peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'","severity":"warning"}],"protection":[{"cold_code":null,"replication":2,"survives":{"disks":0,"hosts":0},"volumes":["myVolume","disk"]}],"quorum_acked_ms":40,"redundancy":{"blocks":{"1":0,"2":0,"3":0,"4_or_more":0},"blocks_on_one_host":0,"bytes_per_second":0,"coded_blocks":0,"incomplete_blocks":0,"missing_bytes":0,"seconds_left":null,"unreadable_blocks":0},"revision":9,"ring":{"balanced":false,"blocks_to_move":0,"kind":"ketama","peers":3,"replication":2,"version":2},"sessions":4,"term":2,"volumes":{"count":2,"history_bytes":0,"in_use":1,"size":21474836480,"states":{"damaged":0,"degraded":0,"full":0,"healthy":2,"unavailable":0,"unknown":0}},"voters_max":5}"#]].assert_eq(&report.json.to_string());
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn disks_are_grouped_by_host() {
          6    c:40006  down    learner  20.0 GiB               ?        ?  ?        /srv/6 on /dev/vd6
 
         To do:
-        - host c (peers 3, 6) is down: start it or check its network, or if it is gone for good, run 'torusctl peer remove c:all --force'
+        - host c (peers 3, 6) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove c:all --force'
     "#]],
     );
 }
