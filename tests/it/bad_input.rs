@@ -78,7 +78,7 @@ fn invalid_snapshot_commands_are_refused() {
     check_refused(
         &cluster,
         &[
-            ("snapshot create disk", USAGE, "VOLUME@SNAPSHOT"),
+            ("snapshot create disk empty@b", USAGE, "one name"),
             ("snapshot create @s", USAGE, "VOLUME@SNAPSHOT"),
             ("snapshot create disk@", USAGE, "VOLUME@SNAPSHOT"),
             ("snapshot create disk@a@b", USAGE, "more than one @"),

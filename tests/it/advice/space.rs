@@ -30,7 +30,7 @@ fn check_full([of_volume, of_peer]: [&str; 2], act: fn(&mut Cluster)) {
 
 #[test]
 fn a_full_store_is_enlarged() {
-    check_full(["with a larger --size"; 2], |cluster| {
+    check_full(["give the full daemons a larger --size", "with a larger --size"], |cluster| {
         cluster.set_size("128MiB");
         restart_with(cluster, 0, &[]);
     });
