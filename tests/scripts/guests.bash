@@ -48,9 +48,9 @@ END
 create_hosts() { # PACKAGE: it is put into the home of ann
   local n
   mmdebstrap --variant=minbase --include=systemd-sysv,udev,kmod,sudo,adduser,iproute2,e2fsprogs,fdisk \
-    bookworm "$folder/root" >"$folder/install.log" 2>&1 || fail 'Debian cannot be installed'
-  cp "$1" "$folder/root/etc/skel/"
-  prepare_root "$folder/root"
+    bookworm "$folder/debian" >"$folder/install.log" 2>&1 || fail 'Debian cannot be installed'
+  cp "$1" "$folder/debian/etc/skel/"
+  prepare_root "$folder/debian"
   start network unshare --net sleep infinity
   wait_for 10 sh -c "[ \$(readlink /proc/${pids[network]}/ns/net) != $(readlink /proc/self/ns/net) ]"
   in_network=(nsenter --net --target "${pids[network]}")
@@ -58,12 +58,12 @@ create_hosts() { # PACKAGE: it is put into the home of ann
   for n in 1 2 3; do
     mkdir "$folder/$n"
     echo $n >"$folder/$n/number"
-    mkfs.ext4 -q -d "$folder/root" "$folder/system$n" 3G >/dev/null
+    mkfs.ext4 -q -d "$folder/debian" "$folder/system$n" 3G >/dev/null
     truncate -s 2G "$folder/disk$n"
     "${in_network[@]}" ip tuntap add "tap$n" mode tap
     "${in_network[@]}" ip link set "tap$n" master hosts up
   done
-  rm -rf "$folder/root"
+  rm -rf "$folder/debian"
   trap 'status=$?; kill_hosts; finish $status' EXIT
 }
 
