@@ -86,7 +86,12 @@ impl From<Failure> for Reply {
 fn field_of(failure: &Failure) -> Option<&'static str> {
     match failure.cause() {
         Some(Refusal::CodeTooWide { .. }) => Some("cold_code"),
-        Some(Refusal::HomeLacksDisk { .. }) => Some("home"),
+        Some(Refusal::HomeLacksDisk { .. } | &Refusal::HOME_UNUSABLE) => Some("home"),
+        Some(&Refusal::LABEL | &Refusal::LABEL_LIMIT) => Some("labels"),
+        Some(&Refusal::BURST) => Some("burst_ms"),
+        Some(&Refusal::COLD_AFTER) => Some("cold_after_ms"),
+        Some(&Refusal::HISTORY_PERIOD | &Refusal::HISTORY_OFF) => Some("history_ms"),
+        Some(&Refusal::HISTORY_MIN) => Some("history_min_ms"),
         _ => failure.field(),
     }
 }

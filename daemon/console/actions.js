@@ -1,7 +1,7 @@
 // The buttons for volumes and snapshots. Volumes are addressed by their IDs, as a name may pass to another volume while a
 // dialog is open. The rules are the daemon's: these only say beforehand what it would refuse.
 
-import { schedulesForm } from './actions/schedules.js';
+import { groupsOf, scheduleOptions, schedulesForm } from './actions/schedules.js';
 import { settingsForm } from './actions/settings.js';
 import { lacksStore, withStores } from './actions/stores.js';
 import { href } from './address.js';
@@ -15,6 +15,8 @@ import { obstacle } from './session.js';
 import { action, withCommands } from './widgets.js';
 
 /** @typedef {import('./api.js').Row} Row */
+/** @typedef {import('./fields.js').Values} Values */
+/** @typedef {import('./api.js').Change} Change */
 /** @typedef {import('./fields.js').Field} Field */
 
 /** @type {Field} the daemon reads its text */
@@ -85,7 +87,9 @@ export const create = cluster =>
         ask({
           title: 'Create a volume',
           fields: [name(), SIZE, PURPOSE, ...schedules.fields, ...settings.fields],
-          commands: it => [['volume', 'create', it.name, it.size, ...settings.options(it), ...schedules.options(it)]],
+          commands: it => [
+            ['volume', 'create', it.name, it.size, ...settings.options(it), ...scheduleOptions(schedules.body(it))],
+          ],
           changes: it => [
             [
               'POST',
@@ -139,15 +143,24 @@ export const schedule = (cluster, volumes, present) =>
   action('Schedule', subject(volumes), 'set_schedules', () =>
     withStores(stores => {
       const schedules = schedulesForm(stores, { defaults: cluster.defaults.schedules, present });
+      const groups = (/** @type {Values} */ body) => groupsOf(volumes, body, Boolean(present));
+      const members = (/** @type {Values} */ body) => groups(body).map(([own, others]) => [own.name, ...others]);
       ask({
         title: `Schedule ${subject(volumes)}`,
         verb: 'Save',
         note: 'A schedule deletes its oldest snapshots or backups when it has more than it keeps.',
         fields: schedules.fields,
         commands: it =>
-          schedules.options(it).length ? [['volume', 'set', ...names(volumes), ...schedules.options(it)]] : [],
-        changes: it => volumes.map(volume => ['PATCH', `${path(volume)}/schedules`, schedules.body(it)]),
-        subjects: names(volumes),
+          schedules.bodies(it).map(body => ['volume', 'set', ...members(body).flat(), ...scheduleOptions(body)]),
+        changes: it =>
+          schedules
+            .bodies(it)
+            .flatMap(body =>
+              groups(body).map(
+                ([own, together]) => /** @type {Change} */ (['PATCH', `${path(own)}/schedules`, { ...body, together }]),
+              ),
+            ),
+        subjects: it => schedules.bodies(it).flatMap(body => members(body).map(group => group.join(', '))),
       });
     }),
   );

@@ -22,7 +22,7 @@ import { copyable, explained, tell } from './widgets.js';
  * @property {(values: Values) => Words[]} commands the arguments of torusctl; none while there is nothing to do
  * @property {string} [keys] what stands for `commands` if there is none
  * @property {(values: Values) => Change[]} changes
- * @property {string[]} [subjects] what each change is about, if there are several
+ * @property {string[] | ((values: Values) => string[])} [subjects] what each change is about, if there are several
  * @property {(result: Row) => Content} [outcome] in the place of "Done."
  * @property {(result: Row) => Promise<string>} [next] the address of the view that follows
  * @property {(result: Row) => Content} [secret] what only the first answer has
@@ -125,11 +125,12 @@ export function ask(action) {
     );
   };
   const run = async () => {
+    const subjects = typeof action.subjects === 'function' ? action.subjects(fields.values()) : action.subjects;
     const results = await perform(action.changes(fields.values()), keys, dialog, text => fill(status, text));
     const [first] = results;
     const isOneRefusal = results.length === 1 && first instanceof Refusal;
     if (isOneRefusal && dialog.open && fields.blame(first)) return fill(status);
-    const errors = failures(results, action.subjects);
+    const errors = failures(results, subjects);
     const notes = new Set(results.flatMap(it => (it instanceof Error ? [] : (it.warnings ?? []))));
     const done = errors.length
       ? results.length > 1 && `${results.length - errors.length} of ${results.length} are done.`

@@ -20,6 +20,7 @@ import { explained } from './widgets.js';
  * @property {string} [unit] the one that an empty time or size offers
  * @property {boolean} [required]
  * @property {(value: string, all: Values) => string | false} [fault] what is wrong with a value
+ * @property {string} [option] that of torusctl, if it has another name
  * @property {string[]} [codes] those of the daemon's errors that are about this field
  * @property {Record<string, Values>} [presets] what each of its choices puts into other fields
  * @property {(values: Values) => unknown} [shownIf]
@@ -101,6 +102,9 @@ const row = field =>
 
 /** The fields of one dialog. */
 export class Fields {
+  /** @type {Values} */
+  #preset = {};
+
   /** @param {Field[]} all */
   constructor(all) {
     this.all = all;
@@ -160,12 +164,12 @@ export class Fields {
     const changed = this.all.find(it => it.name === name);
     if (changed) this.#mark(changed, null);
     if (changed?.presets) {
-      const { presets } = changed;
-      const preset = presets[this.#value(changed)];
-      for (const field of this.all.filter(it => Object.values(presets).some(own => it.name in own)))
-        this.#row(field.name).replaceChildren(
-          ...row({ ...field, value: preset?.[field.name] ?? field.value }).children,
-        );
+      const preset = changed.presets[this.#value(changed)] ?? {};
+      // What the former choice has filled in is taken back, unless the user has changed it.
+      const isReplaced = (/** @type {Field} */ it) => it.name in preset || this.#value(it) === this.#preset[it.name];
+      for (const field of this.all.filter(isReplaced))
+        this.#row(field.name).replaceChildren(...row({ ...field, value: preset[field.name] ?? field.value }).children);
+      this.#preset = preset;
     }
     for (const { name, shownIf } of this.all) if (shownIf) this.#row(name).hidden = !shownIf(this.values());
   }
@@ -194,7 +198,9 @@ export class Fields {
       it.codes?.includes(code) && (it.required || this.#value(it) !== (it.value ?? ''));
     const found = shown.find(it => it.name === field) ?? shown.find(isSuspect);
     const labelOf = (/** @type {string} */ option) => {
-      const own = shown.find(it => option === `--${it.name.replaceAll('_', '-')}` && it.type !== 'checkbox');
+      const own = shown.find(
+        it => option === `--${it.option ?? it.name.replaceAll('_', '-')}` && it.type !== 'checkbox',
+      );
       return own ? own.label.toLowerCase() : option;
     };
     return Boolean(found && this.#mark(found, explained(message.replace(/--[a-z-]+/g, labelOf))));

@@ -120,7 +120,14 @@ function replace(cluster, id) {
   const hasSuccessor = members.some((/** @type {string} */ it) => !before?.includes(it));
   const hurt = cluster.volumes.filter((/** @type {Row} */ it) => it.state === 'unavailable');
   const hasFailed = act.hasFailed(old);
-  const command = old ? ['disk', 'replace', old.address, 'DEVICE', hasFailed && '--force'] : ['disk', 'add', 'DEVICE'];
+  // A host whose only disk is dead may know no other host.
+  const other = cluster.peers.find((/** @type {Row} */ it) => it.state === 'up');
+  const command = [
+    ...(old ? ['disk', 'replace', old.address, 'DEVICE', hasFailed && '--force'] : ['disk', 'add', 'DEVICE']),
+    ...(!other || cluster.peers.some((/** @type {Row} */ it) => it.host === host && it.state === 'up')
+      ? []
+      : ['-C', other.address]),
+  ];
   return {
     title: `Replace disk ${id} on ${host}`,
     end: 'The new disk has taken over. The old one still has the key of the cluster, so erase it before you dispose of it.',

@@ -135,7 +135,12 @@ function voters({ peers, group, quorum }) {
     'details',
     { 'data-key': 'voters' },
     element('summary', {}, 'Which hosts keep the list of volumes'),
-    element('p', {}, 'More than half of the voters must be up. ', quorum.replace(/^Metadata +/, '')),
+    element(
+      'p',
+      {},
+      'More than half of the copies of this list must be up. It has ',
+      quorum.replace(/^Metadata +/, ''),
+    ),
     element('ul', {}, peers.filter((/** @type {Row} */ it) => it.vote).map(line)),
   );
 }

@@ -43,8 +43,8 @@ export function parts({ message }) {
  */
 function consequence(cluster, { code }) {
   if (!OUTAGES.includes(code)) return;
-  if (!cluster.volumes || lacksMajority(cluster)) return 'No volume can be opened, and those in use will stop.';
-  const all = /** @type {Row[]} */ (cluster.volumes);
+  if (lacksMajority(cluster)) return 'No volume can be opened, and those in use will stop.';
+  const all = /** @type {Row[]} */ (cluster.volumes ?? [{ state: 'unknown' }]);
   const stopped = all.filter(it => ['unavailable', 'damaged', 'full'].includes(it.state));
   if (stopped.length === 1) return `Volume ${stopped[0].name} does not work.`;
   if (stopped.length) return `${stopped.length} of ${count(all.length, 'volume')} do not work.`;

@@ -48,21 +48,25 @@ function proxmox(volume) {
     return [[`This is a disk of ${owner(volume)}. Resize, rename and roll it back only in Proxmox.`]];
   return [
     [
-      'Install the package torus-proxmox on each host, and add the storage once. Proxmox then creates its own volumes:',
-      'pvesm add torus tank',
+      'On each Proxmox host, install the package torus-proxmox, put the credentials of an admin into ' +
+        '/etc/torus/credentials.pem, and run:',
+      'systemctl enable --now torus-vm.socket',
     ],
+    ['Add the storage once. Proxmox then creates its own volumes:', 'pvesm add torus tank'],
     [
-      'To give this volume to guest 100, name it as one of its disks. It then appears there as an unused disk:',
-      line('torusctl', 'volume', 'rename', volume.name, 'tank.vm-100-disk-9'),
-      'qm disk rescan --vmid 100',
+      'To give this volume to a guest, whose ID replaces VMID, name it as one of its disks. It then appears there as unused:',
+      line('torusctl', 'volume', 'rename', volume.name, 'tank.vm-VMID-disk-9'),
+      'qm disk rescan --vmid VMID',
     ],
   ];
 }
 
 /** @type {Recipe} */
-function kubernetes({ name, labels }) {
-  const create = `${line('torusctl', 'kubernetes', 'claims', name)} | kubectl create -f -`;
-  if (labels.claim) return [[`It belongs to the ${owner({ name, labels })}. If Kubernetes has lost that:`, create]];
+function kubernetes({ name, labels, encrypted }) {
+  const key = encrypted ? ['--key-secret', 'SECRET'] : [];
+  const create = `${line('torusctl', 'kubernetes', 'claims', name, ...key)} | kubectl create -f -`;
+  const when = 'If Kubernetes does not have that yet, as after a restore into another cluster:';
+  if (labels.claim) return [[`It belongs to the ${owner({ name, labels })}. ${when}`, create]];
   const claim =
     name
       .toLowerCase()

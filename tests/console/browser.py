@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Literal
 from playwright.sync_api import Locator, Page, expect, sync_playwright
 
 DESKTOP, PHONE = (1440, 900), (390, 800)
+PICTURES = Path(sys.argv[1]) if sys.argv[1:] not in ([], ["speed"]) else None
 expect.set_options(timeout=90_000)
 
 
@@ -62,7 +64,7 @@ class Console:
         """Carries out an action, whose dialog must show this command."""
         self.fill(button, fields)
         expect(self.dialog.locator("pre")).to_contain_text(f"torusctl {command}")
-        self.check(button)
+        self.check_dialog(button)
         self.submit()
         outcome = self.page.locator("#notice:not(:empty), dialog .critical:not(:empty)").first
         expect(outcome).to_be_visible()
@@ -99,6 +101,15 @@ class Console:
         self.faults += [f"{it['id']}: {it['nodes'][0]['html']} {it['nodes'][0]['failureSummary']}" for it in serious]
         assert not self.faults, (what, self.faults)
         assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{what} is too wide"
+
+    def check_dialog(self, name: str) -> None:
+        """Also on a phone. With pictures, it is photographed on both."""
+        for look, size in (("phone", PHONE), ("light", DESKTOP)):
+            self.look(size, "light")
+            assert self.dialog.evaluate("it => it.scrollWidth <= it.clientWidth"), f"{name} is too wide, {look}"
+            if PICTURES:
+                self.dialog.screenshot(path=PICTURES / f"dialog-{re.sub(r'\W+', '-', name.lower())}-{look}.png")
+        self.check(name)
 
     def look(self, size: tuple[int, int], scheme: Literal["light", "dark"]) -> None:
         self.page.set_viewport_size({"width": size[0], "height": size[1]})

@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+from pathlib import Path
 
 from browser import Console, console
 from lab import Lab, lab
@@ -24,6 +25,10 @@ def follow_the_next_step(it: Console, lab: Lab) -> None:
     expect(it.dialog.locator("[name=home] option").last).to_have_text("node-1")
     expect(it.dialog.locator("[name=cold_after_ms]")).to_have_attribute("placeholder", "Default (7 days)")
     it.page.keyboard.press("Escape")
+    it.fill("Create a volume", {"history_ms": "7 days", "purpose": "scratch"})
+    it.dialog.locator("[name=purpose]").select_option("archive")
+    expect(it.dialog.locator("pre")).to_contain_text("SIZE --history 7d --compress --snapshots weekly:4")
+    it.page.keyboard.press("Escape")
     command = "volume create photos '1 GiB' --compress --snapshots weekly:4"
     it.do("Create a volume", command, name="photos", size="1 GiB", purpose="archive")
     it.shows("sudo torusblk mount photos /mnt/photos")
@@ -36,7 +41,7 @@ def follow_the_next_step(it: Console, lab: Lab) -> None:
 def copy_the_commands_of_each_platform(it: Console, lab: Lab) -> None:
     commands = {
         "QEMU": "torus-libvirt disk photos vdb",
-        "Proxmox": "torusctl volume rename photos tank.vm-100-disk-9",
+        "Proxmox": "torusctl volume rename photos tank.vm-VMID-disk-9",
         "Kubernetes": "torusctl kubernetes claims photos | kubectl create -f -",
     }
     for platform, command in commands.items():
@@ -61,6 +66,7 @@ def see_each_error_at_its_field(it: Console, lab: Lab) -> None:
         ({"name": "photos", "size": "1GiB"}, "name", "already exists"),
         ({"name": "a", "size": "20"}, "size", "has no unit"),
         ({"name": "a", "size": "1GiB", "labels": "web"}, "labels", "equals sign"),
+        ({"name": "a", "size": "1GiB", "labels": "a=b", "history_ms": "5 seconds"}, "history_ms", "from 10 seconds"),
         ({"name": "a", "size": "1GiB", "cold_code": "4+2"}, "cold_code", "choose another erasure code"),
     ]
     for fields, name, text in mistakes:
@@ -82,13 +88,42 @@ def change_a_schedule_and_keep_its_zone(it: Console, lab: Lab) -> None:
     lab.ctl("volume", "set", "photos", "--snapshots", "15m:4", "--at", "02:30", "--time-zone", "Asia/Tokyo")
     it.go("volume/photos")
     it.shows("Every 15m, keep 4 at 02:30 Asia/Tokyo")
-    it.do("Schedule photos", "volume set photos --snapshots 15m:4 --at 03:00 --time-zone Asia/Tokyo", at="03:00")
+    command = "volume set photos --snapshots 15m:4 --at 03:00 --time-zone Asia/Tokyo"
+    it.do("Schedule photos", command, snapshots_at="03:00")
     it.shows("at 03:00 Asia/Tokyo")
+    it.do("Schedule photos", "volume set photos --snapshots '15m:4 daily:7'", snapshots="other", snapshots_daily="7")
+    it.shows("Every 15m, keep 4; daily, keep 7")
     own = {"snapshots_monthly": "3", "snapshots_period": "30 minutes", "snapshots_count": "2"}
     it.do("Schedule photos", "volume set photos --snapshots '30m:2 daily:7 monthly:3'", snapshots="other", **own)
     it.shows("Every 30m, keep 2; daily, keep 7; monthly, keep 3 at 03:00 Asia/Tokyo")
     it.do("Schedule photos", "volume set photos --snapshots default", snapshots="default")
     it.shows("It has no schedule")
+
+
+def change_one_schedule_and_keep_the_others(it: Console, lab: Lab) -> None:
+    for store in ("nas", "vault"):
+        Path("/srv", store).mkdir()
+        lab.ctl("backup", "store", "add", f"file:///srv/{store}")
+    for name in ("db", "wal"):
+        lab.ctl("volume", "create", name, "1MiB")
+    lab.ctl("volume", "set", "db", "--snapshots", "daily:3", "--at", "12:00")
+    lab.ctl("volume", "set", "db", "wal", "--together", "--backups", "daily:7", "--store", "nas", "--at", "02:30")
+    lab.ctl("volume", "set", "db", "--backups", "monthly:24", "--store", "vault")
+
+    def schedules() -> dict[str | None, tuple[str, str | None, list[str]]]:
+        rows = lab.ctl("backup", "status", "db")["volumes"]
+        return {row["store"]: (row["schedule"], row["at"], row["together"]) for row in rows}
+
+    others: dict[str | None, object] = {None: ("daily:3", "12:00", []), "vault": ("monthly:24", None, [])}
+    it.go("volume/db")
+    it.shows("Monthly, keep 24")
+    it.do("Schedule db", "volume set db wal --backups weekly:4 --store nas", backups="weekly:4")
+    assert schedules() == others | {"nas": ("weekly:4", "02:30", ["wal"])}
+    it.go("volumes")
+    for name in ("db", "wal"):
+        it.row(name).get_by_role("checkbox").check()
+    it.do("Schedule 2 volumes", "volume set db wal --backups daily:7 --store nas", backups="daily:7")
+    assert schedules() == others | {"nas": ("daily:7", "02:30", ["wal"])}
 
 
 def give_the_keys_of_a_bucket(it: Console, lab: Lab) -> None:
@@ -110,7 +145,7 @@ def change_the_default_copies(it: Console, lab: Lab) -> None:
     it.go("settings")
     for before, copies in (("1", "2"), ("2", "1")):
         expect(it.view.locator("dt:text-is('Copies') + dd")).to_have_text(before)
-        it.do("Copies of all volumes", f"ring set-replication {copies}", copies=copies)
+        it.do("Copies of all volumes", f"cluster set copies {copies}", copies=copies)
         assert lab.ctl("volume", "info", "photos")["replication"] == int(copies)
     it.go("volume/photos")
 
@@ -133,6 +168,7 @@ JOBS = [
     copy_the_commands_of_each_platform,
     see_each_error_at_its_field,
     change_a_schedule_and_keep_its_zone,
+    change_one_schedule_and_keep_the_others,
     give_the_keys_of_a_bucket,
     change_the_default_copies,
     run_out_of_space,

@@ -8,11 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import scene
-from browser import DESKTOP, PHONE, Console, console
+from browser import DESKTOP, PHONE, PICTURES, Console, console
 from lab import Lab, lab, wait_for
 from playwright.sync_api import expect
 
-PICTURES = Path(sys.argv[1]) if len(sys.argv) > 1 else None
 MINUTES = int(sys.argv[2]) if len(sys.argv) > 2 else 0
 
 
@@ -178,7 +177,8 @@ def act_on_several_volumes(it: Console, lab: Lab) -> None:
 
 def set_schedules(it: Console, lab: Lab) -> None:
     it.go("volume/wiki")
-    it.do("Schedule wiki", "volume set wiki --backups daily:7 --store nas --at 02:30", backups="daily:7", at="02:30")
+    command = "volume set wiki --backups daily:7 --store nas --at 02:30"
+    it.do("Schedule wiki", command, backups="daily:7", backups_at="02:30")
     expect(it.row("Daily, keep 7 at 02:30")).to_contain_text("Backups in nas")
     it.go("backups")
     it.do(

@@ -1,4 +1,4 @@
-"""A reverse proxy without TLS that serves a console under a path, as nginx does with `proxy_pass` alone."""
+"""A reverse proxy without TLS that serves a console under a path, as nginx does with the lines in docs/console.md."""
 
 import http.client
 import threading
@@ -15,6 +15,7 @@ class Handler(BaseHTTPRequestHandler):
             return self.send_error(404)
         daemon = http.client.HTTPConnection("127.0.0.1:4081")
         headers = {name: value for name, value in self.headers.items() if name.lower() not in ("host", "connection")}
+        headers["X-Forwarded-For"] = self.client_address[0]
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         daemon.request(self.command, self.path.removeprefix(PREFIX), body, headers)
         answer = daemon.getresponse()

@@ -5,7 +5,7 @@ import { ask, option } from '../dialog.js';
 import { nameField } from '../fields.js';
 import { count, time } from '../format.js';
 import { action } from '../widgets.js';
-import { schedulesForm } from './schedules.js';
+import { scheduleOptions, schedulesForm } from './schedules.js';
 import { withStores } from './stores.js';
 
 /** @typedef {import('../api.js').Row} Row */
@@ -175,8 +175,8 @@ export const setDefault = () =>
           },
         ],
         commands: it =>
-          schedules.options(it).length
-            ? [['backup', 'default', ...schedules.options(it), ...option('label', it.label)]]
+          schedules.bodies(it).length
+            ? [['backup', 'default', ...scheduleOptions(schedules.body(it)), ...option('label', it.label)]]
             : [],
         changes: it => [['PATCH', `schedules${query({ label: it.label })}`, schedules.body(it)]],
       });

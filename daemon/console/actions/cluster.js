@@ -147,7 +147,7 @@ export const changeCopies = cluster =>
           codes: ['usage', 'unsafe', 'no-space'],
         },
       ],
-      commands: it => (it.copies === value ? [] : [['ring', 'set-replication', it.copies]]),
+      commands: it => (it.copies === value ? [] : [['cluster', 'set', 'copies', it.copies]]),
       changes: it => [['PATCH', 'ring', { replication: Number(it.copies) }]],
     });
   });

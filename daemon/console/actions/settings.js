@@ -58,7 +58,6 @@ const WORDS = {
     label: 'Labels',
     hint: 'One per line, like team=web',
     width: 'wide',
-    codes: ['usage'],
     fault: text => lines(text).some(it => !it.includes('=')) && 'Write each label with an equals sign, like team=web.',
   },
 };
@@ -124,6 +123,9 @@ function inOrder(rows) {
   return [...known, ...rows.filter(it => !WORDS[it.field])];
 }
 
+/** @param {Row} row */
+const optionOf = row => (row.field === 'replication' ? 'copies' : row.option);
+
 /** @type {(row: Row) => Omit<Field, 'name'>} */
 const wordsOf = ({ field, option, help }) => WORDS[field] ?? { group: OTHERS, label: capitalised(option), hint: help };
 
@@ -148,7 +150,13 @@ export function settingsForm(cluster, { present, isNew, areDefaults }) {
   /** @type {(row: Row) => Field} */
   const fieldOf = row => {
     const [words, value] = [wordsOf(row), before(row)];
-    const field = { ...words, name: row.field, value, group: areDefaults ? undefined : words.group };
+    const field = {
+      ...words,
+      name: row.field,
+      option: optionOf(row),
+      value,
+      group: areDefaults ? undefined : words.group,
+    };
     const preset = row.has_default && `Default (${textOf(cluster, row, valueOf(row, cluster.defaults)).toLowerCase()})`;
     const blank = isNew ? preset : !present && 'No change';
     // A default cannot name a host.
@@ -184,7 +192,7 @@ export function settingsForm(cluster, { present, isNew, areDefaults }) {
   const words = (row, text) => {
     if (row.kind === 'switch') return [`--${text === 'on' ? '' : 'no-'}${row.option}`];
     if (row.kind === 'labels') return changedLabels(row, text).flatMap(it => option(row.option, it));
-    return option(row.field === 'replication' ? 'copies' : row.option, word(row, text));
+    return option(optionOf(row), word(row, text));
   };
   /** @type {(row: Row, text: string) => unknown} */
   const json = (row, text) => {

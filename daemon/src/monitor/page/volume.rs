@@ -65,6 +65,9 @@ pub(super) struct VolumeRow<'a> {
     backup_ms: Option<u64>,
     verified_ms: Option<u64>,
     overdue: bool,
+    /// The other volumes that are taken at the same instant, for each store and for snapshots.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<(Option<String>, Vec<String>)>,
 }
 
 /// `null` if there is no such volume.
@@ -116,6 +119,7 @@ impl<'a> VolumeRow<'a> {
         let targets = &store.backups.targets;
         let own = &targets[targets.partition_point(|it| it.volume < volume.name)
             ..targets.partition_point(|it| it.volume <= volume.name)];
+        let grouped = own.iter().filter(|it| !it.together.is_empty());
         let mut backups = own.iter().filter(|it| it.store.is_some());
         let newest = backups.clone().max_by_key(|it| it.last_ms);
         Self {
@@ -142,6 +146,7 @@ impl<'a> VolumeRow<'a> {
             backup_ms: newest.and_then(|it| it.last_ms),
             verified_ms: newest.and_then(|it| it.verified_ms),
             overdue: backups.any(|it| it.is_overdue),
+            groups: grouped.map(|it| (it.store.clone(), it.together.clone())).collect(),
         }
     }
 }
