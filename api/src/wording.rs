@@ -4,9 +4,10 @@ use crate::operation::Operation;
 
 const PROGRAM: &str = "'torusctl ";
 /// The options whose fields have other names.
-const RENAMED: [(&str, &str); 4] = [
+const RENAMED: [(&str, &str); 5] = [
     ("as", "name"),
     ("bandwidth", "bytes_per_second"),
+    ("copies", "replication"),
     ("rate", "bytes_per_second"),
     ("volume", "volumes"),
 ];
@@ -107,7 +108,7 @@ mod tests {
             ("volume list", "'GET /volumes'"),
             ("volume list --deleted", "'GET /trash'"),
             ("peer remove 3 --force --lose-data", "'DELETE /peers/3' with `force` and `lose_data`"),
-            ("volume set db --replication 2", "'PATCH /volumes/db' with `replication` 2"),
+            ("volume set db --copies 2", "'PATCH /volumes/db' with `replication` 2"),
             ("snapshot unprotect db@a", "'PATCH /volumes/db/snapshots/a'"),
             ("cluster set balance on", "'torusctl cluster set balance on'"),
             ("disk add", "'torusctl disk add'"),

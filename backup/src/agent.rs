@@ -201,7 +201,7 @@ impl Agent {
     pub(crate) fn at_this_peer(&self, line: &str) -> String {
         let known = self.host.view().read();
         let own = self.host.peer().and_then(|(own, _)| known.peers.as_ref()?.get(&own));
-        own.map_or_else(|| line.to_owned(), |peer| format!("on peer {}: {line}", peer.address))
+        own.map_or_else(|| line.to_owned(), |peer| format!("on disk {}: {line}", peer.address))
     }
 
     /// Drops the copies and the classes of a volume that this cluster has too few peers for, as its writes could wait for
@@ -215,7 +215,7 @@ impl Agent {
         if let Some(copies) = volume.block_spec.copies().filter(is_too_many) {
             volume.block_spec = volume.block_spec.with_copies(None).unwrap_or_default();
             warnings.push(format!(
-                "Volume {name} had {copies} copies, for which this cluster has too few peers. It \
+                "Volume {name} had {copies} copies, for which this cluster has too few disks. It \
                  has as many as the cluster's other volumes."
             ));
         }

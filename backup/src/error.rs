@@ -35,7 +35,7 @@ pub enum Error {
     /// The job was cancelled, another peer has it now, or it must wait for another one.
     #[error("the job cannot run yet")]
     NotNow,
-    #[error("the peers that store the volume do not answer, or are too few for its copies")]
+    #[error("the disks that store the volume do not answer, or are too few for its copies")]
     Stalled,
     #[error("it waits for an earlier one: {failure}")]
     Behind { failure: String },
@@ -49,7 +49,7 @@ pub enum Error {
     #[error("cannot {verb} {url}")]
     Store { verb: &'static str, url: String, source: Cause },
     #[error(
-        "{url} is not the store that was added; check that it is mounted on every peer; if it has \
+        "{url} is not the store that was added; check that it is mounted on every host; if it has \
          moved, run 'torusctl backup store set --url'; if it was wiped, 'torusctl backup store \
          add --as-of' reads an earlier state of a bucket"
     )]

@@ -1,5 +1,6 @@
 //! `torusblk`: serves volumes to clients.
 
+mod format;
 mod mount;
 mod service;
 

@@ -2,46 +2,46 @@
 
 pub(crate) mod fstab;
 pub(crate) mod signatures;
+pub(crate) mod unit;
 
 use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Output};
 
 use torus_client::Failure;
 
-/// Where systemd finds the units of packages (systemd.unit(5), "Unit File Load Path").
-const UNIT_DIRS: [&str; 4] = [
-    "/usr/lib/systemd/system",
-    "/lib/systemd/system",
-    "/usr/local/lib/systemd/system",
-    "/etc/systemd/system",
-];
-
-/// Why this host cannot run a unit of the package, if it cannot.
-pub(crate) fn lack_of(unit: &str) -> Option<String> {
-    // The test of sd_booted(3).
-    if !Path::new("/run/systemd/system").is_dir() {
-        return Some("this host does not run systemd".to_owned());
-    }
-    let is_installed = UNIT_DIRS.iter().any(|dir| Path::new(dir).join(unit).exists());
-    (!is_installed).then(|| format!("the package of Torus with {unit} is not installed"))
-}
-
-/// The error that the program of a service printed when it ended just now.
-pub(crate) fn last_error(unit: &str) -> Option<String> {
-    let unit = format!("_SYSTEMD_UNIT={unit}");
-    run("journalctl", ["--sync"]).ok()?;
-    let log = run("journalctl", [&unit, "--since=-10s", "--output=cat", "--quiet"]).ok()?;
-    log.lines().rev().find_map(|line| line.strip_prefix("error: ")).map(str::to_owned)
-}
-
 /// Whether the kernel's NBD driver is loaded, or can be.
 pub(crate) fn has_nbd_driver() -> bool {
     Path::new("/sys/module/nbd").exists() || run("modprobe", ["--dry-run", "nbd"]).is_ok()
+}
+
+/// The absolute path without symbolic links, as the kernel lists it, and fit for a configuration file. It need not exist.
+pub(crate) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
+    let path = std::path::absolute(path).map_err(cannot("find", path))?;
+    let mut resolved = None;
+    for known in path.ancestors() {
+        match known.canonicalize() {
+            Ok(found) => {
+                let rest = path.components().skip(known.components().count());
+                resolved = Some(PathBuf::from_iter(found.components().chain(rest)));
+                break;
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(cannot("find", known)(error)),
+        }
+    }
+    let is_plain = |it: &PathBuf| {
+        it.to_str().is_some_and(|text| !text.contains(char::is_control))
+            && it.components().all(|part| part != Component::ParentDir)
+    };
+    resolved.filter(is_plain).ok_or_else(|| {
+        Failure::usage(format!("{path:?} cannot be written to a configuration file"))
+            .with_hint("use a path in UTF-8, without control characters and '..'")
+    })
 }
 
 /// Adds the action and the path to an I/O error.
@@ -109,6 +109,15 @@ pub(crate) fn output(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_folder_has_one_name() {
+        let temporary = tempfile::tempdir().unwrap();
+        let top = temporary.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink(&top, top.join("link")).unwrap();
+        assert_eq!(resolve(&top.join("link/a/b/")).unwrap(), top.join("a/b"));
+        assert!(resolve(&top.join("a\nb")).is_err() && resolve(&top.join("a/../b")).is_err());
+    }
 
     #[test]
     fn a_replaced_file_keeps_its_mode() {

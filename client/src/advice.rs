@@ -5,7 +5,7 @@ use torus_metadata::{AdminError, Error, Refusal, Sacrifices};
 use crate::Failure;
 use crate::text::some_names;
 
-const NO_MAJORITY: &str = "more than half of the voting peers must be up: see 'torusctl status'";
+const NO_MAJORITY: &str = "most hosts that keep the metadata must be up: see 'torusctl status'";
 
 /// The metadata has refused a command.
 pub fn refused(refusal: &Refusal) -> Failure {
@@ -20,8 +20,8 @@ pub fn refused(refusal: &Refusal) -> Failure {
         Refusal::NoSuchVolume { .. } => "'torusctl volume list' lists the volumes",
         Refusal::InUse { .. } => "stop that program first",
         Refusal::ClassTooSmall { .. } => {
-            "'torusctl peer list' shows the classes; add disks of this one, or start peers with \
-             'torusd --class'"
+            "'torusctl peer list' shows the classes; add disks of this one, or start daemons \
+             with 'torusd --class'"
         }
         Refusal::CodeTooWide { .. } => "add disks or hosts, or choose another --cold-code or class",
         Refusal::HomeLacksDisk { .. } => {
@@ -31,7 +31,7 @@ pub fn refused(refusal: &Refusal) -> Failure {
             "upgrade and restart it; if it has ended, open and close the volume once"
         }
         Refusal::OnlyWriterShrinks => "it was made larger in the meantime; try again",
-        Refusal::NoSuchPeer => "'torusctl peer list' lists the peers",
+        Refusal::NoSuchPeer => "'torusctl peer list' lists the disks",
         Refusal::RingVersion { .. } => "see 'torusctl ring get', and try again",
         _ => return refusal.clone().into(),
     })
@@ -62,16 +62,16 @@ pub(crate) fn denied(error: AdminError) -> Failure {
         AdminError::Unavailable { .. } => NO_MAJORITY,
         AdminError::Joining { .. } => "run 'torusctl init' with -C and the address of one of those",
         AdminError::Damaged { .. } => {
-            "start the other voters, or name one with -C; if they are lost or damaged too, see \
+            "start the other hosts, or name one with -C; if they are lost or damaged too, see \
              'torusctl recover --help'"
         }
         AdminError::HasBlocks { .. } => {
-            "restart it with --join and the address of another peer; if none has the metadata, run \
+            "restart it with --join and the address of another daemon; if none has the metadata, run \
              'torusctl metadata restore'; for a new cluster, use an empty data directory"
         }
-        AdminError::NoSuchMember(_) => "'torusctl peer list' lists the peers",
-        AdminError::NotAVoter(_) => "'torusctl peer list' shows which peers vote",
-        AdminError::LastVoter => "add another peer first",
+        AdminError::NoSuchMember(_) => "'torusctl peer list' lists the disks",
+        AdminError::NotAVoter(_) => "'torusctl peer list' shows which disks vote",
+        AdminError::LastVoter => "add another disk first",
         AdminError::NotReady(_) => "'torusctl member status' shows its progress",
         AdminError::Unreachable { .. } => "start it with torusd, or correct the address",
         AdminError::AlreadyMember { .. } => "'torusctl status' shows it",
@@ -85,7 +85,7 @@ pub fn readmission(sacrifices: &Sacrifices) -> Option<String> {
     let removed = sacrifices.peers.iter().rev().map(|(_, address)| &**address);
     let last = removed.clone().next()?;
     Some(format!(
-        "if the disk of a removed peer ({}) still works, start its daemon and run 'torusctl peer add \
+        "if a removed disk ({}) still works, start its daemon and run 'torusctl peer add \
          {last}' with its address to get its blocks back",
         some_names(removed)
     ))

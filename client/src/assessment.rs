@@ -81,11 +81,11 @@ async fn losses(
         Err(failure) => return Some(uncounted(evidence, &failure, Force::LoseData)),
     };
     let lack = match metadata.codings().is_empty() {
-        true => "no peer that is up has an intact copy",
-        false => "the peers that are up have neither an intact copy nor enough intact pieces",
+        true => "no disk that is up has an intact copy",
+        false => "the disks that are up have neither an intact copy nor enough intact pieces",
     };
     let reason = format!("{lack} of some blocks of volume {}", last_copies::list(&found));
-    let advice = "start a peer that has them, run 'torusctl volume purge' for a volume in the \
+    let advice = "start a disk that has them, run 'torusctl volume purge' for a volume in the \
                   trash, or add --lose-data to give them up";
     let volumes = found.iter().map(|it| it.volume).collect();
     Some(unsafe_change(reason, advice, Some(Force::LoseData), volumes))

@@ -67,7 +67,7 @@ async fn present_keys(
     }
     // After an interrupted replacement, only some peers have the new key.
     let keys = lists.into_iter().max_by_key(String::len);
-    Ok((peers, keys.ok_or_else(|| Failure::failed("there are no peers"))?))
+    Ok((peers, keys.ok_or_else(|| Failure::failed("there are no disks"))?))
 }
 
 async fn distribute(
@@ -107,8 +107,8 @@ pub async fn replace_now(
     }
     if !missed.is_empty() {
         return Err(Failure::failed(format!(
-            "these peers have only the old key, and cannot connect to the others: {}; stop them, copy \
-             authority.pem from the data directory of another peer, and start them",
+            "these disks have only the old key, and cannot connect to the others: {}; stop them, copy \
+             authority.pem from another data directory, and start them",
             missed.join(", ")
         )));
     }
@@ -195,7 +195,7 @@ async fn exchange_keys(peer: &str, replacement: Option<String>) -> Result<String
         Ok(Granted::Refused(why)) => Err(Failure::new(Code::Forbidden, why)),
         Ok(Granted::Later(why)) => Err(Failure::new(Code::Unavailable, why)),
         Err(error) => {
-            Err(Failure::new(Code::Unavailable, format!("cannot reach peer {peer}: {error}"))
+            Err(Failure::new(Code::Unavailable, format!("cannot reach disk {peer}: {error}"))
                 .with_hint(advice))
         }
     }

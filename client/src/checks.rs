@@ -17,13 +17,13 @@ pub fn cluster(block_size: Bytes, replication: u32) -> Result<u32, Failure> {
     let bytes = u32::try_from(block_size.0).unwrap_or(u32::MAX);
     initialised(bytes, replication).map_err(|refusal| {
         let Bytes(block_size) = block_size;
-        Failure::usage(format!("block size {block_size}, replication {replication}: {refusal}"))
+        Failure::usage(format!("block size {block_size}, {replication} copies: {refusal}"))
     })?;
     Ok(bytes)
 }
 
 pub fn replication(replication: u32) -> Result<(), Failure> {
-    let refuse = |refusal| Failure::usage(format!("replication {replication}: {refusal}"));
+    let refuse = |refusal| Failure::usage(format!("{replication} copies: {refusal}"));
     initialised(512 << 10, replication).map(drop).map_err(refuse)
 }
 

@@ -3,6 +3,7 @@
 mod second;
 mod spelled;
 
+use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
 use humantime::{format_duration, format_rfc3339_seconds};
@@ -58,32 +59,31 @@ pub fn since(text: &str) -> Result<u64, String> {
     if let Ok(span) = duration(text) {
         return Ok(now_ms().saturating_sub(span.as_millis().try_into().unwrap_or(u64::MAX)));
     }
-    let midnight = day(text, &TimeZone::system()).map(|day| format!("{day} 00:00"));
-    let second = midnight.as_deref().unwrap_or(text).parse().map(Second::ms);
-    second.map_err(|why| format!("{why}; or a day, or a period like 2h"))
-}
-
-/// `today`, `yesterday`, or a date without a time.
-fn day(text: &str, local: &TimeZone) -> Option<Date> {
-    let today = local.to_datetime(Timestamp::now()).date();
-    match &*text.trim().to_ascii_lowercase() {
-        "today" => Some(today),
-        "yesterday" => today.yesterday().ok(),
-        text => Date::strptime("%F", text).ok(),
-    }
+    let period = period(text).map_err(|why| format!("{why}; or a day, or a period like 2h"))?;
+    Ok(period.start)
 }
 
 /// Parses a day, a minute or a second, and returns its last millisecond. Without an offset, it is in this host's time zone.
 pub fn moment(text: &str) -> Result<u64, &'static str> {
-    let local = TimeZone::system();
-    let day = day(text, &local).map(|day| day.to_string());
-    let of_second = || text.parse().ok().map(|it: Second| it.ms() + 999);
-    moment_in(day.as_deref().unwrap_or(text), local).or_else(of_second).ok_or(
+    period(text).map(|period| period.end - 1).or(Err(
         "write a date like 2026-12-20, or a time like '2026-12-20 14:30' or 2026-12-20T13:30:00Z",
-    )
+    ))
 }
 
-fn moment_in(text: &str, local: TimeZone) -> Option<u64> {
+/// The milliseconds of a day, a minute or a [`Second`].
+fn period(text: &str) -> Result<Range<u64>, String> {
+    let of_second = || text.parse().map(|second: Second| second.ms()..second.ms() + 1000);
+    second::local_zone().and_then(|local| period_in(text, local)).map_or_else(of_second, Ok)
+}
+
+/// `today`, `yesterday`, or a date in ISO 8601, with or without a time.
+fn period_in(text: &str, local: TimeZone) -> Option<Range<u64>> {
+    let today = local.to_datetime(Timestamp::now()).date();
+    let text = match &*text.trim().to_ascii_lowercase() {
+        "today" => &today.to_string(),
+        "yesterday" => &today.yesterday().ok()?.to_string(),
+        _ => text.trim(),
+    };
     // ISO 8601 also has a form without dashes, with which the names of backups begin.
     text.get(..10)?.parse::<Date>().ok().filter(|_| text.as_bytes()[4] == b'-')?;
     let pieces = Pieces::parse(text).ok().filter(|it| it.time_zone_annotation().is_none())?;
@@ -96,12 +96,11 @@ fn moment_in(text: &str, local: TimeZone) -> Option<u64> {
         _ => return None,
     };
     let zone = pieces.to_numeric_offset().map_or(local, TimeZone::fixed);
-    let start = pieces
-        .date()
-        .to_datetime(pieces.time().unwrap_or_default())
-        .to_zoned_datetime(zone)
-        .ok()?;
-    (start.checked_add(unit).ok()?.timestamp().as_millisecond() - 1).try_into().ok()
+    let start = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    let start = start.to_zoned_datetime(zone).ok()?;
+    let end = start.checked_add(unit).ok()?;
+    let [start, end] = [start, end].map(|it| u64::try_from(it.timestamp().as_millisecond()).ok());
+    Some(start?..end?)
 }
 
 #[cfg(test)]
@@ -129,7 +128,8 @@ mod tests {
 
     #[test]
     fn a_moment_is_the_end_of_what_is_written() {
-        let parse = |text| moment_in(text, TimeZone::get("Europe/Berlin").unwrap()).map(utc);
+        let berlin = TimeZone::get("Europe/Berlin").unwrap();
+        let parse = |text| period_in(text, berlin.clone()).map(|it| utc(it.end - 1));
         assert_eq!(parse("2026-12-20").unwrap(), "2026-12-20T22:59:59Z");
         assert_eq!(parse("2026-07-20 14:30").unwrap(), "2026-07-20T12:30:59Z");
         assert_eq!(parse("2026-12-20T14:30-05:00").unwrap(), "2026-12-20T19:30:59Z");

@@ -440,7 +440,7 @@ impl Cluster {
                 Err(refusal) => return Err(refused(&refusal)),
             }
         }
-        Err(Failure::new(Code::Conflict, "the ring keeps changing")
+        Err(Failure::new(Code::Conflict, "the disks of the cluster keep changing")
             .with_hint("see 'torusctl ring get', and try again"))
     }
 

@@ -191,7 +191,7 @@ fn client_of(
             format!(
                 "for a new cluster, run 'torusctl init'; for an existing one, copy \
              {}/*/{FILE} of an admin, or run 'sudo torusctl credentials recover' on \
-             the host of a peer, or use --insecure if the daemons were started with \
+             a host of the cluster, or use --insecure if the daemons were started with \
              it",
                 config_dir()?.display()
             ),

@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn context_keeps_the_code_and_the_hint() {
         let failure = Failure::from(Refusal::NoSuchPeer).with_hint("look").context("step 2");
-        assert_eq!(failure.line(), "step 2: there is no such peer; look");
+        assert_eq!(failure.line(), "step 2: there is no such disk; look");
         assert_eq!((failure.code(), failure.hint()), (Code::NotFound, Some("look")));
         assert_eq!(failure.cause(), Some(&Refusal::NoSuchPeer));
     }

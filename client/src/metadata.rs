@@ -168,10 +168,10 @@ impl Metadata {
         let mut found = self.daemons();
         found.retain(|daemon| daemon.is(name));
         match (name, &found[..]) {
-            (_, []) => Err(Failure::new(Code::NotFound, format!("there is no peer {name}"))
-                .with_hint("'torusctl peer list' shows the peers")),
+            (_, []) => Err(Failure::new(Code::NotFound, format!("there is no disk {name}"))
+                .with_hint("'torusctl peer list' shows the disks")),
             (PeerName::Address(_), [_, _, ..]) => {
-                Err(Failure::new(Code::Ambiguous, format!("several peers had the address {name}"))
+                Err(Failure::new(Code::Ambiguous, format!("several disks had the address {name}"))
                     .with_hint(format!("name one by its ID: {}", handles(&found))))
             }
             _ => Ok(found),
@@ -185,7 +185,7 @@ impl Metadata {
             (PeerName::Host(address), several) if several.iter().any(|it| it.is_at(address)) => {
                 self.find(&PeerName::Address(address.clone()))
             }
-            (_, several) => Err(Failure::new(Code::Ambiguous, format!("{name} has several peers"))
+            (_, several) => Err(Failure::new(Code::Ambiguous, format!("{name} has several disks"))
                 .with_hint(format!("name one by its ID: {}", handles(several)))),
         }
     }
@@ -212,7 +212,7 @@ impl Metadata {
         let Some(other) = found.iter().find(|daemon| !daemon.is_at(address)) else { return Ok(()) };
         let one = found.iter().find(|daemon| daemon.is_at(address)).unwrap_or(other);
         Err(Failure::new(Code::Ambiguous, format!("{name} is a host")).with_hint(format!(
-            "write {name}:all for all its peers ({}), or an address like {} for one",
+            "write {name}:all for all its disks ({}), or an address like {} for one",
             handles(&found),
             one.address.as_deref().unwrap_or_default()
         )))
@@ -331,7 +331,7 @@ impl Daemon {
     /// Its ID in the Raft group.
     pub fn member(&self) -> Result<NodeId, Failure> {
         let missing =
-            || Failure::new(Code::NotFound, format!("peer {self} is not in the Raft group"));
+            || Failure::new(Code::NotFound, format!("disk {self} is not in the Raft group"));
         self.id.map(NodeId).ok_or_else(missing)
     }
 
@@ -395,7 +395,7 @@ mod tests {
         check(&metadata, "2", expect!["2 (127.0.0.1:40002)"]);
         check(&metadata, "http://127.0.0.1:40002", expect!["2 (127.0.0.1:40002)"]);
         check(&metadata, "00000000-0000-0000-0000-000000000002", expect!["2 (127.0.0.1:40002)"]);
-        check(&metadata, "9", expect!["there is no peer 9; 'torusctl peer list' shows the peers"]);
+        check(&metadata, "9", expect!["there is no disk 9; 'torusctl peer list' shows the disks"]);
     }
 
     #[test]
@@ -422,13 +422,13 @@ mod tests {
         assert_eq!(found(&metadata, "a"), "1\n1\n1");
         expect![[r#"
             2, 3
-            b is a host; write b:all for all its peers (2, 3), or an address like b:40001 for one
-            b has several peers; name one by its ID: 2, 3"#]]
+            b is a host; write b:all for all its disks (2, 3), or an address like b:40001 for one
+            b has several disks; name one by its ID: 2, 3"#]]
         .assert_eq(&found(&metadata, "b"));
         metadata.peers[2].address = "b:40000".to_owned();
         expect![[r#"
             2, 3
-            b is a host; write b:all for all its peers (2, 3), or an address like b:40000 for one
+            b is a host; write b:all for all its disks (2, 3), or an address like b:40000 for one
             3"#]]
         .assert_eq(&found(&metadata, "b"));
         assert!(found(&metadata, "B:all").starts_with("2, 3\n2, 3\n"));
@@ -441,7 +441,7 @@ mod tests {
         check(
             &metadata,
             "127.0.0.1:40002",
-            expect!["several peers had the address 127.0.0.1:40002; name one by its ID: 2, 3"],
+            expect!["several disks had the address 127.0.0.1:40002; name one by its ID: 2, 3"],
         );
     }
 }

@@ -198,7 +198,7 @@ pub async fn test(
     };
     let silent =
         |what: String| Failure::new(Code::Unavailable, what).with_hint("see 'torusctl status'");
-    let sender = sender.ok_or_else(|| silent("no peer can send it now".to_owned()))?;
+    let sender = sender.ok_or_else(|| silent("no host can send it now".to_owned()))?;
     cluster
         .tables()
         .await?
@@ -208,7 +208,7 @@ pub async fn test(
         async || Ok(Some(find(cluster, name).await?.value).filter(|it| it.tester.is_none()));
     let receiver = wait_for(TEST_TIMEOUT, tested)
         .await?
-        .ok_or_else(|| silent(format!("the peer at {sender} does not answer")))?;
+        .ok_or_else(|| silent(format!("the daemon at {sender} does not answer")))?;
     receiver.failure.map_or(Ok(sender), |why| Err(Failure::failed(why)))
 }
 

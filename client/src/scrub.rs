@@ -117,7 +117,7 @@ pub async fn run(
         peers.partition(|peer| !names.is_empty() || matches!(statuses.get(&peer.id), Some(Ok(_))));
     let path = data_path(&metadata.global, &metadata.peers);
     let at_once = (AT_ONCE / metadata.global.block_size as usize).max(1);
-    observer.step(format!("verifying {}", count(peers.len(), "peer")));
+    observer.step(format!("verifying {}", count(peers.len(), "disk")));
     let results =
         join_all(peers.iter().map(|peer| verify_all(&path, peer.id, volume, at_once))).await;
     let mut verified = 0;
@@ -127,7 +127,7 @@ pub async fn run(
             Failure::new(
                 Code::Unavailable,
                 format!(
-                    "peer {} was not verified completely: {}",
+                    "disk {} was not verified completely: {}",
                     Daemon::from(*peer),
                     chain(&error)
                 ),

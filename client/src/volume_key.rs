@@ -134,7 +134,7 @@ fn get(
     ask: impl FnOnce() -> io::Result<Vec<u8>>,
 ) -> io::Result<Vec<u8>> {
     // A daemon has no such arguments, and must not ask.
-    let none = "peers do not have its key; use torusctl with the key, or if it is new or was not \
+    let none = "the daemons do not have its key; use torusctl with the key, or if it is new or was not \
                 closed properly, open it once with torusblk";
     let arguments = ARGUMENTS.get().cloned().ok_or_else(|| io::Error::other(none))?;
     if let Some(file) = arguments.key_file {

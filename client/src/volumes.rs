@@ -1,6 +1,7 @@
 //! Operations on volumes and snapshots. Front ends call [`operations`] for the changes that have guards or warnings;
 //! [`creation`] and [`changes`] are the bare steps of those.
 
+pub mod blank;
 pub mod changes;
 pub mod content;
 pub mod creation;

@@ -26,7 +26,7 @@ pub(crate) fn with_advice(failure: Failure) -> Failure {
 fn advice(error: &(dyn Error + 'static)) -> Option<&'static str> {
     if let Some(SharedError(error)) = error.downcast_ref() {
         return error.downcast_ref().map(|failure| match failure {
-            RaftFailure::Unsupported(_) => "install the version of Torus that the other peers have",
+            RaftFailure::Unsupported(_) => "install the version of Torus that the other hosts have",
             _ => "check the disk of the data directory, then restart the daemon",
         });
     }
@@ -47,7 +47,7 @@ fn on_blocks(error: &BlockError) -> Option<&'static str> {
         },
         BlockError::InUse { .. } => "stop that process, or use another --data-dir",
         BlockError::Damaged { .. } => {
-            "check the disk; if that does not help, start a new peer in another data directory, \
+            "check the disk; if that does not help, start a new daemon in another data directory, \
              and keep this one until 'torusctl status' says that the cluster is healthy"
         }
         BlockError::Version { .. } => "start the version of Torus that wrote it",

@@ -56,7 +56,7 @@ impl Worker for Clocks {
         cluster_time::lead(offsets[(offsets.len() - 1) / 2]);
         match contradiction {
             Some(usual) if !was_wrong => tracing::warn!(
-                "the clock of this host says {}, and those of other peers {}: correct the wrong one",
+                "the clock of this host says {}, and those of other hosts {}: correct the wrong one",
                 utc(now),
                 utc(usual)
             ),

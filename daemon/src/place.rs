@@ -28,8 +28,8 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PlaceError {
     #[error(
-        "the daemon at {address} is the same peer as this one, so one data directory is a copy of \
-         the other, as on a cloned host; to start a new peer here, move the content of {} aside, \
+        "the daemon at {address} has the same identity as this one, so one data directory is a copy of \
+         the other, as on a cloned host; to start a new disk here, move the content of {} aside, \
          and keep it until 'torusctl status' says that the cluster is healthy", .dir.display()
     )]
     Copy { address: String, dir: PathBuf },
@@ -39,15 +39,15 @@ pub(crate) enum PlaceError {
     )]
     Occupied { address: Address },
     #[error(
-        "{} has the data of peer {node}, which the cluster knows at {known}, but {given} is the \
-         address of peer {owner}; nothing was changed: put the disk back in its place, and start \
-         without --moved-from, or move the peer to a free --peer-address with --moved-from \
+        "{} has the data of disk {node}, which the cluster knows at {known}, but {given} is the \
+         address of disk {owner}; nothing was changed: put the disk back in its place, and start \
+         without --moved-from, or move the disk to a free --peer-address with --moved-from \
          {known}", .dir.display()
     )]
     OfAnotherPeer { dir: PathBuf, node: NodeId, known: Address, given: Address, owner: NodeId },
     #[error(
-        "{} has the data of peer {node}, which was removed from the cluster, so it cannot move; \
-         to start a new peer here, move the content of that directory aside", .dir.display()
+        "{} has the data of disk {node}, which was removed from the cluster, so it cannot move; \
+         to start a new disk here, move the content of that directory aside", .dir.display()
     )]
     Removed { dir: PathBuf, node: NodeId },
 }

@@ -28,7 +28,7 @@ const NOTICE_USEC: u32 = 60_000_000;
 #[derive(Debug, thiserror::Error)]
 enum SizeError {
     /// The store must hold at least one block of the largest block size.
-    #[error("--size {size} is too small for a store; use {least} or more")]
+    #[error("--size {size} is too small; use {least} or more")]
     TooSmall { size: Bytes, least: Bytes },
     #[error(
         "--size {size} needs {missing} of free space in {}, but only {free} are free; free some space, \
@@ -37,7 +37,7 @@ enum SizeError {
     NoRoom { size: Bytes, missing: Bytes, free: Bytes, dir: PathBuf },
     #[error(
         "{} contains blocks, which --no-storage would hide: start without it, or move the blocks to other \
-         peers with 'torusctl peer remove', and use another data directory", .dir.display()
+         disks with 'torusctl peer remove', and use another data directory", .dir.display()
     )]
     HasBlocks { dir: PathBuf },
     #[error("cannot get the size of the file system of {}; check that its disk is mounted", .dir.display())]

@@ -73,7 +73,7 @@ impl Worker for CensusTaker<'_> {
         let has_changed = |known: &Known| (Round::of(known) != round).then_some(());
         tokio::select! {
             biased;
-            () = view.wait_for(has_changed) => return Err(WorkerError::postponed("the peers have changed")),
+            () = view.wait_for(has_changed) => return Err(WorkerError::postponed("the disks have changed")),
             counted = self.count_due(run, poll, &mut found) => self.left = counted?.map(|poll| (round.clone(), poll)),
         }
         let recorded = self.record(found).await;
@@ -102,11 +102,11 @@ impl CensusTaker<'_> {
         let due = self.scheduler.due(&poll, Instant::now());
         if let Some(peer) = self.scheduler.unheard(&poll, began) {
             let why = format!(
-                "it is up, but does not answer this peer: check the network to {}",
+                "it is up, but does not answer this daemon: check the network to {}",
                 peer.host()
             );
             let failed = async { Err::<(), _>(WorkerError::Failed(why)) };
-            run.attempt(format!("the peer at {}", peer.address), RETRY, failed).await;
+            run.attempt(format!("the daemon at {}", peer.address), RETRY, failed).await;
         }
         for (id, name) in due {
             if began.elapsed() > INTERVAL && !run.is_requested() {

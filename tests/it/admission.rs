@@ -46,7 +46,7 @@ fn no_force_takes_out_a_peer_that_the_volumes_need_now() {
         for dry_run in ["", " --dry-run"] {
             let refused = cluster.ctl_line(&format!("peer {command} 127.0.0.2:all{dry_run}"));
             assert_refused(&refused, FAILURE, "this would stop volume db");
-            assert_refused(&refused, FAILURE, "first start peer");
+            assert_refused(&refused, FAILURE, "first start disk");
         }
     }
     assert_eq!(cluster.ctl_json(&["ring", "get"]), ring);

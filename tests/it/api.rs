@@ -164,7 +164,7 @@ fn the_api_and_torusctl_give_the_same_warnings() {
     let said = cluster.ctl_line("volume create db 8MiB --replication 3").success();
     assert_eq!(said.stdout, "Created volume db of 8.0 MiB.\n");
     assert!(
-        said.stderr.contains("only 1 peer for its 3 copies, so the volume cannot be"),
+        said.stderr.contains("only 1 disk for its 3 copies, so the volume cannot be"),
         "{said}"
     );
     let said = cluster.ctl_line("volume resize a3 c3 2MiB").success();
@@ -179,7 +179,7 @@ fn the_api_and_torusctl_give_the_same_warnings() {
     let said = cluster.ctl_line("volume import /bin/true db --if-not-exists --encrypt");
     assert!(said.code == 1 && said.stderr.contains("is not encrypted"), "{said}");
     let said = cluster.ctl_line("volume import /bin/true image --replication 3");
-    assert!(said.code == 1 && said.stderr.contains("too few peers"), "{said}");
+    assert!(said.code == 1 && said.stderr.contains("too few disks"), "{said}");
     assert!(!cluster.ctl_line("volume list").stdout.contains("image"));
 }
 

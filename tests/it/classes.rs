@@ -155,7 +155,7 @@ fn a_class_is_kept_large_enough_and_no_copy_is_lost_when_it_is_not() {
     };
     assert!(
         refusal(&cluster, "volume set db --class tape")
-            .contains("no peer that stores blocks has the class tape")
+            .contains("no disk that stores blocks has the class tape")
     );
     cluster.ctl_line("volume set db --class hdd").success();
     for line in ["volume set db --replication 3", "ring set-replication 3"] {
@@ -163,14 +163,14 @@ fn a_class_is_kept_large_enough_and_no_copy_is_lost_when_it_is_not() {
     }
     assert!(
         refusal(&cluster, &format!("peer drain {}", cluster.address(3)))
-            .contains("the class hdd has 1 peer")
+            .contains("the class hdd has 1 disk")
     );
     wait_until_without_data(&cluster, [0, 1]);
     let stored = blocks(&cluster, 3, "data");
 
     cluster.stop(3);
     cluster.restart_with(3, &["--class", "other"]);
-    wait_for_problem(&cluster, "class-too-small", "the class hdd has 1 peer");
+    wait_for_problem(&cluster, "class-too-small", "the class hdd has 1 disk");
     // Without the option, the class stays.
     cluster.stop(3);
     cluster.restart(3);
@@ -225,7 +225,7 @@ fn a_deleted_volume_does_not_hold_up_the_removal_of_its_class() {
     cluster.ctl(&["peer", "drain", &cluster.address(2), &cluster.address(3)]).success();
     wait_until_without_data(&cluster, [2, 3]);
     cluster.ctl_line("volume undelete db").success();
-    wait_for_problem(&cluster, "class-too-small", "no peer that stores blocks has the class hdd");
+    wait_for_problem(&cluster, "class-too-small", "no disk that stores blocks has the class hdd");
     cluster.ctl_line("volume set db --class any").success();
     assert_has(&cluster, "db", &content);
 }

@@ -51,7 +51,7 @@ fn a_clock_that_was_wrong_for_a_moment_locks_nobody_out() {
         make_old(&file);
         cluster.ctl(&["volume", "list"]).success();
         let status = cluster.ctl(&["status"]).success().stdout;
-        assert!(status.contains("the clock of peer 1 "), "{status}");
+        assert!(status.contains("the clock of disk 1 "), "{status}");
         wait_until("the log names the clock", BOUND, || {
             let log = cluster.said(0);
             if log.contains("the clock of this host says") { Ok(()) } else { Err(log) }

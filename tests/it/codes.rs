@@ -127,7 +127,7 @@ fn pieces_are_rebuilt_drained_recoded_and_turned_into_copies() {
     assert_refused(
         &cluster,
         &format!("peer drain {}", cluster.address(1)),
-        "the code 2+2 needs 4 peers",
+        "the code 2+2 needs 4 disks",
     );
     assert_has(&cluster, "db@first", &content);
 

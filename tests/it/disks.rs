@@ -100,13 +100,13 @@ fn start_with_faults(cluster: &Cluster, index: usize, file: &Path, faults: &[&st
 #[test]
 fn a_daemon_whose_block_tables_cannot_be_read_still_votes() {
     let mut cluster = Cluster::start(&ClusterOptions { size: "64MiB", ..Default::default() });
-    wait_for_status(&cluster, "3 voters, 1 may fail");
+    wait_for_status(&cluster, "3 copies, 1 may fail");
     let (leader, table) = (cluster.leader(), "block/seal-current.blk");
     let [failing, dying] = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.stop(failing);
     let table = cluster.data_dir(failing).join(table);
     let mut daemon = start_with_faults(&cluster, failing, &table, &["pread64:error=EIO"]);
-    wait_for_status(&cluster, "failed, so the peer counts as down");
+    wait_for_status(&cluster, "has failed, and counts as down");
     assert!(daemon.log().contains("cannot read"), "{}", daemon.log());
     // Two voters are left of three.
     cluster.kill9(dying);
@@ -164,7 +164,7 @@ fn the_blocks_of_a_peer_whose_disk_hangs_are_copied() {
     let calls = "fdatasync,pread64,pwrite64:delay_enter=600000000";
     let blocks = cluster.data_dir(hung).join(DATA);
     let strace = inject(&mut cluster, hung, Some(&blocks), calls);
-    wait_for_status(&cluster, "failed, so the peer counts as down");
+    wait_for_status(&cluster, "has failed, and counts as down");
     wait_for_away(&cluster, 1);
     wait_for_all_copies(&cluster, "2");
     let health = cluster.ctl(&["--json", "health"]);
@@ -183,7 +183,7 @@ fn a_disk_that_can_read_nothing_is_no_loss_of_data() {
     let strace = inject(&mut cluster, blind, Some(&blocks), "pread64:error=EIO");
     let scrubbed = cluster.ctl(&["scrub"]);
     assert!(!scrubbed.stdout.contains("backup"), "{scrubbed}");
-    wait_for_status(&cluster, "failed, so the peer counts as down");
+    wait_for_status(&cluster, "has failed, and counts as down");
     let health = cluster.ctl(&["--json", "health"]);
     assert!(health.code == 1 && !health.stdout.contains("data-damaged"), "{health}");
     check(&mut cluster, &mut history);

@@ -50,7 +50,7 @@ fn dropped_out(copies: u8) -> (Host, Drive) {
         "torusctl ring set-replication {copies}; head -c 24M /dev/urandom >content
          torusctl volume import --format raw content data; torusctl wait --healthy --timeout 2m"
     ));
-    host.wait_for("torusctl status | grep '3 voters'");
+    host.wait_for("torusctl status | grep 'Metadata  3 copies'");
     host.sh("systemctl stop torusd@40001; umount /srv/disk2");
     (host, drive)
 }
@@ -59,7 +59,7 @@ fn dropped_out(copies: u8) -> (Host, Drive) {
 #[ignore = "needs root"]
 fn a_replacement_that_is_refused_keeps_the_last_copy() {
     let (host, drive) = dropped_out(1);
-    assert_kept(&host, &drive, "the data of peer 2 (127.0.0.1:40001) of this cluster");
+    assert_kept(&host, &drive, "the data of disk 2 (127.0.0.1:40001) of this cluster");
     let other = host.drive("other");
     host.sh(&format!("mkfs.ext4 -q {other}"));
     for drive in [&drive, &other] {
@@ -79,7 +79,7 @@ fn a_failed_peer_leaves_before_its_own_drive_is_used_anew() {
     let replace = format!("replace 127.0.0.1:40001 {drive} --size 128MiB --force");
     assert_untouched(&host, &drive, &replace, "add --wipe");
     let report = host.sh(&format!("torusctl disk {replace} --wipe --yes"));
-    assert!(report.contains("stores blocks as peer 4 (127.0.0.1:40001)"), "{report}");
+    assert!(report.contains("is disk 4 (127.0.0.1:40001) of the cluster"), "{report}");
     host.sh("torusctl volume export data - | cmp - content");
 }
 
@@ -99,7 +99,7 @@ fn a_new_drive_is_erased_only_if_it_can_take_over() {
     // The drive of a peer that has left is unused again.
     host.sh(&format!("torusctl disk replace {new} {last} --size 128MiB"));
     let content = host.listed("unused_devices", &new)["content"].to_string();
-    assert!(content.contains("the old data of peer"), "{content}");
+    assert!(content.contains("the old data of disk"), "{content}");
     add(&host, &format!("{new} --wipe --yes"));
     host.sh("torusctl volume export data - | cmp - content");
 }
@@ -125,7 +125,7 @@ fn the_disk_of_another_cluster_is_recognised_without_a_write() {
         if dir == "." {
             // ext4 would write its tables in the background.
             host.sh("mount -o remount,ro /srv");
-            assert_kept(&host, &drive, "in use as /srv, and has the data of peer");
+            assert_kept(&host, &drive, "in use as /srv, and has the data of disk");
             assert_untouched(&host, &crashed, "add /srv", "of another Torus cluster");
         }
         host.sh(&format!("umount /srv; wipefs --all {crashed}"));
@@ -253,7 +253,7 @@ fn a_repeated_command_finishes_a_disk_but_never_takes_its_copy() {
     let added = add(&host, &drive.to_string());
     let dir = added["data_dir"].as_str().unwrap();
     assert_eq!(add(&host, &format!("{drive} --wipe --yes")), added);
-    host.wait_for("torusctl status | grep '3 voters'");
+    host.wait_for("torusctl status | grep 'Metadata  3 copies'");
     host.sh(&format!("sync -f {dir}"));
     let copy = host.copy(&drive, "copy");
     assert_kept(&host, &copy, &format!("a copy of the disk in {dir}"));

@@ -31,7 +31,7 @@ pub(crate) fn wait_for_status(cluster: &Cluster, part: &str) {
 fn a_daemon_whose_disk_fails_a_sync_counts_as_dead_but_votes() {
     let mut cluster =
         Cluster::start(&ClusterOptions { replication: 3, size: "256MiB", ..Default::default() });
-    wait_for_status(&cluster, "3 voters, 1 may fail");
+    wait_for_status(&cluster, "3 copies, 1 may fail");
     cluster.create_volume("disk", "64MiB");
     let server = cluster.serve("disk");
     let mut history = History::new(2048);
@@ -42,7 +42,7 @@ fn a_daemon_whose_disk_fails_a_sync_counts_as_dead_but_votes() {
     let blocks = cluster.data_dir(failing).join("block/data-current.blk");
     let strace = inject(&mut cluster, failing, Some(&blocks), "fdatasync,fsync:error=EIO");
     write(&server, &mut history);
-    wait_for_status(&cluster, "failed, so the peer counts as down");
+    wait_for_status(&cluster, "has failed, and counts as down");
     let health = cluster.ctl(&["--json", "health"]);
     assert!(health.code == 1 && health.stdout.contains("\"store-failed\""), "{health}");
     drop(strace);
@@ -128,7 +128,7 @@ fn a_daemon_whose_files_were_deleted_says_so() {
     delete("block");
     wait_for_answer(port, "/healthz", "the store failed");
     wait_for_answer(port, "/metrics", "torus_storage_failed 1");
-    wait_for_status(&cluster, "failed, so the peer counts as down");
+    wait_for_status(&cluster, "has failed, and counts as down");
     assert_eq!(cluster.ctl(&["health"]).code, 2, "it was the only store");
 
     // Without its votes the daemon must not go on.

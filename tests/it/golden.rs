@@ -285,7 +285,7 @@ fn check_job(archive: &Archive) {
 /// A new census would find the loss again, but not that it was acknowledged.
 fn check_sacrifices(archive: &Archive) {
     let repair = archive.ctl("volume repair rotten");
-    assert!(repair.stdout.contains("a removed peer (127.0.0.78:11999)"), "{repair}");
+    assert!(repair.stdout.contains("a removed disk (127.0.0.78:11999)"), "{repair}");
     archive.says("--json cluster get", "\"reserve_lent_until_ms\": 1");
 }
 

@@ -289,7 +289,7 @@ fn a_replay_says_why_it_waits_and_outlives_its_command() {
     });
     rewind.interrupt();
     assert_ne!(rewind.wait(BOUND), 0);
-    assert!(rewind.log().contains("the peers go on with the replay"), "{}", rewind.log());
+    assert!(rewind.log().contains("the cluster goes on with the replay"), "{}", rewind.log());
     assert!(cluster.ctl_line("volume info db").stdout.contains("' cancels it"));
     let since = cluster.ctl_json(&["volume", "history", "db", "--from", &second, "--step", "1s"]);
     assert_eq!(total(&since, "written"), 1 << 20, "{since}");

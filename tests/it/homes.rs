@@ -89,7 +89,7 @@ fn imports_with_one_copy_get_different_homes_and_never_spill() {
     fs::write(&image, vec![7; 300 << 20]).unwrap();
     let refused =
         cluster.ctl_within(BOUND, &["volume", "import", image.to_str().unwrap(), "large"]);
-    assert!(refused.stderr.contains("the peers on host 127.0.0.1 are full"), "{refused}");
+    assert!(refused.stderr.contains("the disks on host 127.0.0.1 are full"), "{refused}");
 }
 
 #[test]

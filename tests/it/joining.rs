@@ -108,16 +108,16 @@ fn cloned_hosts_do_not_replace_each_other() {
     cluster.resume(0);
     let mut copy = start_copy(&member, "copy", &join);
     assert_eq!(copy.wait(BOUND), FAILURE, "{}", copy.log());
-    assert!(copy.log().contains("is the same peer as this one"), "{}", copy.log());
+    assert!(copy.log().contains("has the same identity as this one"), "{}", copy.log());
     let mut moved = start_copy(&member, "moved", &["--moved-from", &cluster.address(0)]);
     assert_eq!(moved.wait(BOUND), FAILURE, "{}", moved.log());
-    assert!(moved.log().contains("is the same peer as this one"), "{}", moved.log());
+    assert!(moved.log().contains("has the same identity as this one"), "{}", moved.log());
     // Without --peer-address, it would use the address of the original.
     let mut command = Command::new(binary("torusd"));
     command.arg("--data-dir").arg(original.with_file_name("copy")).args(["--size", "64MiB"]);
     let mut plain = Process::start("plain", &mut command, &cluster.folder().join("plain.log"));
     assert_eq!(plain.wait(BOUND), FAILURE, "{}", plain.log());
-    assert!(plain.log().contains("is the same peer as this one"), "{}", plain.log());
+    assert!(plain.log().contains("has the same identity as this one"), "{}", plain.log());
     assert_alone(&cluster);
     cluster.serve("disk").stop();
     assert_eq!(cluster.ctl(&["health"]).code, 0);
@@ -162,7 +162,7 @@ fn two_hosts_and_a_daemon_that_only_votes_survive_the_loss_of_any() {
     let _voter = Process::start("torusd", &mut command, &cluster.folder().join("voter.log"));
     wait_until("it votes", BOUND, || {
         let status = cluster.ctl(&["status"]).success();
-        let votes = status.stdout.contains("3 voters, 1 may fail");
+        let votes = status.stdout.contains("3 copies, 1 may fail");
         if votes { Ok(()) } else { Err(status) }
     });
     // It gets its vote before it has registered, and before that change is committed.
@@ -259,7 +259,7 @@ fn status_tells_a_dead_peer_from_one_that_only_this_host_cannot_reach() {
     });
     wait_until("all three vote", BOUND, || {
         let status = host.ctl(&first, &["status"]);
-        let parts = ["3 voters, 1 may fail", "The cluster is healthy"];
+        let parts = ["3 copies, 1 may fail", "The cluster is healthy"];
         if parts.iter().all(|part| status.stdout.contains(part)) { Ok(()) } else { Err(status) }
     });
     // Nothing that root sends to the third daemon arrives, unless the daemons send it.

@@ -112,9 +112,9 @@ fn status_works_without_a_majority() {
     let status = alone(&cluster, 2, &["status"]).success().stdout;
     for part in [
         "no majority",
-        "the metadata has no leader, so nothing can be changed: start peers until 2 of 3 voters are up",
-        &format!("peer 1 ({}) is down: start it", cluster.address(0)),
-        "not confirmed by a majority",
+        "too few hosts agree on the metadata, so nothing can be changed: start hosts until 2 of the 3 disks with a vote are up",
+        &format!("disk 1 ({}) is down: start it", cluster.address(0)),
+        "too few others are up to confirm it",
         "Volumes   1, 0 in use",
     ] {
         assert!(status.contains(part), "{part:?} is not in\n{status}");

@@ -258,7 +258,7 @@ fn a_peer_that_was_restored_from_an_older_snapshot_catches_up_and_votes_again() 
     cluster.restart(2);
     wait_until("the status says what the peer waits for", BOUND, || {
         let status = cluster.ctl(&["status"]).stdout;
-        let is_clear = status.contains("counts as down until all other voters are up")
+        let is_clear = status.contains("counts as down until all other disks with a vote are up")
             && !status.contains("network between");
         if is_clear { Ok(()) } else { Err(status) }
     });

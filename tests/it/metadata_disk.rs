@@ -158,7 +158,7 @@ fn nobody_counts_on_a_peer_without_room_for_metadata() {
     assert!(verdict.code != 0 && said.contains("voters with free space"), "{verdict:?}");
 
     cluster.kill9(1);
-    wait_for_status(&cluster, "too few voters have room for metadata");
+    wait_for_status(&cluster, "too few hosts have room for metadata");
     cluster.wait_for_health(2);
     std::fs::remove_file(filler).unwrap();
     wait_for_a_change(&cluster);
@@ -198,7 +198,7 @@ fn three() -> Cluster {
 fn wait_for_three_voters(cluster: &Cluster) {
     wait_until("three voters", BOUND, || {
         let status = cluster.ctl(&["member", "status"]);
-        if status.stdout.contains("3 voters, 1 may fail") { Ok(()) } else { Err(status) }
+        if status.stdout.contains("3 copies, 1 may fail") { Ok(()) } else { Err(status) }
     });
 }
 

@@ -63,10 +63,10 @@ fn each_daemon_has_the_counters_of_a_client_also_under_a_new_leader() {
     assert_eq!(hour["volumes"][0]["last_hour"]["written_bytes"], 11 * PAGE);
 
     cluster.kill9(second);
-    wait_for_answer(last, "/healthz", "cannot reach a majority");
+    wait_for_answer(last, "/healthz", "cannot reach most hosts");
     wait_for_answer(last, "/livez", "200 OK");
     wait_for_answer(last, "/metrics", "torus_cluster_health 2");
-    wait_for_answer(last, "/page.json", "3 voters, 1 up: no majority");
+    wait_for_answer(last, "/page.json", "3 copies, 1 up: no majority");
 }
 
 #[test]

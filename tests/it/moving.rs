@@ -90,7 +90,7 @@ fn two_disks_of_a_host_run_in_each_others_mount_points() {
     first.resume();
     let mut copy = start(&cluster, 0, "copy", &[]);
     assert_eq!(copy.wait(BOUND), FAILURE, "{}", copy.log());
-    assert!(copy.log().contains("is the same peer as this one"), "{}", copy.log());
+    assert!(copy.log().contains("has the same identity as this one"), "{}", copy.log());
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_move_to_the_address_of_another_peer_is_refused_and_leaves_no_trace() {
     for (name, arguments) in [("unexplained", &[][..]), ("moved", &["--moved-from", &former])] {
         let mut refused = start(&cluster, 2, name, arguments);
         assert_eq!(refused.wait(BOUND), FAILURE, "{}", refused.log());
-        assert!(refused.log().contains("has the data of peer 4,"), "{}", refused.log());
+        assert!(refused.log().contains("has the data of disk 4,"), "{}", refused.log());
     }
 
     swap(&cluster, [2, elsewhere]);

@@ -83,7 +83,7 @@ fn the_leader_is_removed_while_a_volume_is_in_use_and_another_gets_its_vote() {
     assert_refused(
         &cluster.ctl_within(BOUND, &["peer", "remove", &removed]),
         FAILURE,
-        "there is no peer",
+        "there is no disk",
     );
 
     write(&server, &mut history);
@@ -119,7 +119,7 @@ fn a_drain_that_was_interrupted_is_finished_by_the_same_command() {
     assert_eq!((&stays["member"], stays["vote"].is_string()), (&json!(false), true), "{stays}");
     assert_holds(&server, &mut history);
     server.stop();
-    assert_refused(&cluster.ctl_within(BOUND, &["peer", "drain", "999"]), FAILURE, "peer 999");
+    assert_refused(&cluster.ctl_within(BOUND, &["peer", "drain", "999"]), FAILURE, "disk 999");
 }
 
 #[test]

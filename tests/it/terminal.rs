@@ -53,7 +53,7 @@ fn tables_leave_out_columns_and_states_have_colours() {
     );
     let piped = cluster.ctl_line("peer list").success().stdout;
     assert!(
-        piped.is_ascii() && piped.contains("DISK") && !plain.starts_with(&piped[..90]),
+        piped.is_ascii() && piped.contains("DEVICE") && !plain.starts_with(&piped[..90]),
         "{piped}"
     );
 }

@@ -143,7 +143,7 @@ fn the_authority_is_replaced_while_the_cluster_runs() {
     assert_refused(&cluster.ctl(&["authority", "finish"]), FAILURE, "no old key");
     let former_token = cluster.token();
     cluster.stop(2);
-    assert_refused(&cluster.ctl(&["authority", "replace"]), FAILURE, "cannot reach peer");
+    assert_refused(&cluster.ctl(&["authority", "replace"]), FAILURE, "cannot reach disk");
     cluster.restart(2);
     cluster.wait_for_peers(3);
     cluster.ctl(&["authority", "replace"]).success();

@@ -62,7 +62,7 @@ fn a_paused_worker_runs_only_on_request() {
     cluster.ctl_line("ring set-replication 1").success();
     let health = cluster.ctl_line("health");
     assert!(
-        health.code == 1 && health.stdout.contains("rebalance is paused on peer 1, 2"),
+        health.code == 1 && health.stdout.contains("rebalance is paused on disk 1, 2"),
         "{health}"
     );
     // The count of the copies holds until the pass for the new ring is due.

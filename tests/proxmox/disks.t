@@ -35,7 +35,7 @@ subtest storage => sub {
     ok($active && $free > 0 && $free + $used == $total);
     cmp_ok($total, '<', 1024 * $MIB, 'three copies on three peers of 1 GiB');
     is((plugin->status('pve', { 'torus-replication' => 2, 'torus-class' => 'ssd' }))[0], $total * 1.5);
-    refused(qr/no peer has the class/, status => 'pve', { 'torus-class' => 'tape' });
+    refused(qr/no disk has the class/, status => 'pve', { 'torus-class' => 'tape' });
     timed('status', sub { plugin->status('pve', {}) });
 };
 

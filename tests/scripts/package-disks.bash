@@ -124,7 +124,7 @@ replace_disks() {
   torusctl disk replace $second --force --dry-run | grep 'would accept'
   ! systemctl is-active torusd@40001 || exit 1
   torusctl disk replace $second --force | tee /tmp/replaced
-  grep 'stores blocks as peer 4 (127.0.0.1:40001)' /tmp/replaced
+  grep 'is disk 4 (127.0.0.1:40001) of the cluster' /tmp/replaced
   torusctl wait --healthy --timeout 2m
   refused works torusctl disk replace $second --force
 
@@ -136,13 +136,13 @@ replace_disks() {
   sed -i 's/^size = .*/size = "64MiB"/' /etc/torus/torusd.toml
   systemctl start torusd
   torusctl disk replace /var/lib/torus --force | tee /tmp/replaced
-  grep 'peer 5 (127.0.0.1:40000), run by torusd.service' /tmp/replaced
+  grep 'disk 5 (127.0.0.1:40000) of the cluster, run by torusd.service' /tmp/replaced
   torusctl wait --healthy --timeout 2m
 
   # A disk that works is replaced by the one that was taken out, once that is empty.
   mkdir /var/disk4
   mount /dev/ubdb /var/disk4
-  refused 'former peer' torusctl disk replace "$third" /var/disk4
+  refused 'removed disk' torusctl disk replace "$third" /var/disk4
   rm -r /var/disk4/*
   torusctl disk replace "$third" /var/disk4 | tee /tmp/replaced
   grep 'fstab does not list it' /tmp/replaced

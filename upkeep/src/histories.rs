@@ -84,7 +84,7 @@ impl Shortener {
             Shortening::PointsFrom(_) => "its seconds and its newest points",
         };
         let message = format!(
-            "the history of volume {name} gave up {what}, as peer {} is short of space",
+            "the history of volume {name} gave up {what}, as disk {} is short of space",
             self.address
         );
         let incident = Incident {

@@ -173,7 +173,7 @@ impl Worker for ChoreWorker {
         let mut services = None;
         let must_stop = run.stop_signal();
         for id in
-            due.ok_or_else(|| WorkerError::postponed("this peer does not count as present"))?
+            due.ok_or_else(|| WorkerError::postponed("this disk does not count as present"))?
         {
             let volume = host.view().read().volume(id, Volume::clone);
             let Some(volume) = volume.filter(|volume| self.applies(volume)) else { continue };
@@ -208,7 +208,7 @@ impl Shared {
     }
 
     async fn sweep(&self, services: &Services, volume: &Volume) -> Result<(), WorkerError> {
-        let missed = || WorkerError::postponed("some peers do not answer; see 'torusctl status'");
+        let missed = || WorkerError::postponed("some disks do not answer; see 'torusctl status'");
         if has_lost_forwardings(volume) && can_record(services).await? {
             let is_complete = recover_forwardings(services, volume, self.host.options()).await?;
             return if is_complete { Ok(()) } else { Err(missed()) };

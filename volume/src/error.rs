@@ -40,16 +40,16 @@ pub enum Error {
     #[error("cannot read {block}")]
     Read { block: BlockRef, source: PoolError },
     /// The list of peers is not available now.
-    #[error("cannot get the list of peers")]
+    #[error("cannot get the list of disks")]
     Peers { source: PoolError },
     /// No copy of these bytes is intact. The rest of the volume is not affected.
     #[error("every copy of {block} fails its checksum")]
     Damaged { block: BlockRef },
     /// The peers are full. Accepted writes are kept. Trims and deletions free space.
-    #[error("the cluster is full; delete data or add peers where 'torusctl status' shows no room")]
+    #[error("the cluster is full; delete data or add disks where 'torusctl status' shows no room")]
     NoSpace,
     /// The peers have not taken a block of a volume that is being fed.
-    #[error("too few peers accept {block}; see 'torusctl status'")]
+    #[error("too few disks accept {block}; see 'torusctl status'")]
     NotStored { block: BlockRef },
     /// The pages for a block are not those that the map has there.
     #[error("the pages for {block} do not fit the volume's map")]
@@ -118,13 +118,13 @@ pub enum OpenError {
     TakenOver { name: String },
     /// Waiting longer may help. The log says what was missing.
     #[error(
-        "timed out waiting for enough peers to write to, or for the metadata service; see \
+        "timed out waiting for enough disks to write to, or for the metadata service; see \
          'torusctl status'"
     )]
     TimedOut,
     /// The copies that were read may be damaged, or are from an earlier state of their disk, and others may have more.
     #[error(
-        "the last writes to volume {name:?} may be missing on the peers that answer; start {}, or \
+        "the last writes to volume {name:?} may be missing on the disks that answer; start {}, or \
          give up these writes with 'torusctl volume cut-log {name}'; if that is refused, give up \
          what is lost for good with 'torusctl peer remove --force --lose-data'",
         list(.peers)
@@ -132,14 +132,14 @@ pub enum OpenError {
     EndUnknown { name: String, peers: Vec<PeerId> },
     /// The volume was opened only to [maintain](crate::Options::keeps_writer) it, and that must not give up writes.
     #[error(
-        "only peers that have returned with an earlier state of their disks have the last writes \
+        "only disks that have returned in an earlier state have the last writes \
          to volume {name:?}; put the newer disks back, or open the volume to give up what they \
          lack"
     )]
     WentBack { name: String },
     /// A volume needs a little space when it is opened for the first time, and the rest is kept for what frees
     /// space.
-    #[error("the cluster is full, and volume {name:?} has no data yet; delete data or add peers")]
+    #[error("the cluster is full, and volume {name:?} has no data yet; delete data or add disks")]
     NoSpace { name: String },
     /// Writes could not be kept for the next process.
     #[error("cannot keep acknowledged writes in {}", .directory.display())]
@@ -161,6 +161,6 @@ impl OpenError {
 }
 
 fn list(peers: &[PeerId]) -> String {
-    let peers: Vec<_> = peers.iter().map(|peer| format!("peer {peer}")).collect();
+    let peers: Vec<_> = peers.iter().map(|peer| format!("disk {peer}")).collect();
     peers.join(" or ")
 }

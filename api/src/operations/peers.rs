@@ -184,7 +184,7 @@ async fn show(call: &Call, path: OfPeers, _: Empty) -> Result<Row, Failure> {
     let store = overview.known()?;
     let daemon = store.metadata.find(&path.peer.name()?)?;
     let row = store.peers.peers.iter().find(|row| row.daemon == daemon).cloned();
-    row.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no peer {daemon}")))
+    row.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no disk {daemon}")))
 }
 
 async fn ok_to_stop(call: &Call, path: OfPeers, _: Empty) -> Result<StopCheck, Failure> {
@@ -245,7 +245,7 @@ fn force(force: bool, lose_data: bool) -> Result<Force, Failure> {
 
 /// The Raft group is changed with the rights of the daemon, so that entry does not name the caller.
 async fn audited(call: &Call, departure: Departure) -> Departure {
-    call.audit(format!("remove peer {}", departure.peers.join(", "))).await;
+    call.audit(format!("remove disk {}", departure.peers.join(", "))).await;
     departure
 }
 
@@ -269,7 +269,7 @@ impl Task for Departure {
             self.complete(&call.cluster, call).await?;
         let needed = still_listed.iter().map(|daemon| {
             format!(
-                "peer {daemon} may have the last writes to some volumes: keep its daemon and its disk \
+                "disk {daemon} may have the last writes to some volumes: keep its daemon and its disk \
                  until all volumes that were open have been written or closed, and then remove it again"
             )
         });

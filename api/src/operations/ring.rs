@@ -22,6 +22,7 @@ pub(super) fn all() -> Vec<Operation> {
     vec![
         get("/ring", "get_ring", "Show the ring").like("ring get").shows(show),
         patch("/ring", "set_ring", "Change the number of copies, or the shares of peers")
+            .like("cluster set copies")
             .like("ring set-replication")
             .like("ring set-weight")
             .needs(Operator)

@@ -56,7 +56,7 @@ async fn recover(agent: &Agent, volume: &Volume) -> Result<(), WorkerError> {
     let has_good = |end: &Vec<PeerId>| end.iter().filter_map(|id| peers.get(id)).any(is_good);
     // A recovery that has to wait would keep clients from the lock, and from the error that says what is missing.
     if !needs.peers.iter().all(has_good) {
-        return Err(WorkerError::postponed("no other peer with the end of its log is up"));
+        return Err(WorkerError::postponed("no other disk with the end of its log is up"));
     }
     let options = Options { keeps_writer: true, ..agent.options.clone() };
     open((*services).clone(), &volume.name, options).await?.close().await?;

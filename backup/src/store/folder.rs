@@ -32,7 +32,7 @@ impl Folder {
         let path = root.clone();
         let files = spawn_blocking(move || LocalFileSystem::new_with_prefix(path)).await?;
         let files = files.map_err(
-            |_| "the folder must exist on every peer, and the user of torusd must have access",
+            |_| "the folder must exist on every host, and the user of torusd must have access",
         )?;
         Ok(Self { root, files: files.with_fsync(true) })
     }

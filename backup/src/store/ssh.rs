@@ -99,7 +99,7 @@ impl Session {
             .stderr(Stdio::piped())
             .kill_on_drop(true);
         let mut ssh = command.spawn().map_err(|error| {
-            format!("cannot run ssh ({error}); install openssh-client on every peer")
+            format!("cannot run ssh ({error}); install openssh-client on every host")
         })?;
         let ((from, to), errors) = ssh
             .stdout

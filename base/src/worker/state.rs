@@ -32,7 +32,7 @@ impl WorkerError {
 
     /// The work needs a later version of some other process.
     pub fn until_upgraded() -> Self {
-        Self::postponed("some peers must be upgraded first")
+        Self::postponed("some hosts must be upgraded first")
     }
 
     pub(super) fn is_failure(&self) -> bool {

@@ -11,7 +11,6 @@ use std::process::Command;
 
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
-use torus_client::credentials::caller;
 use torus_client::name::Source;
 use torus_client::{Code, Failure};
 use torus_frontend::attach::detach;
@@ -19,8 +18,8 @@ use torus_frontend::attach::list::{Attached, attached};
 use torus_host::mounts;
 use torus_metadata::{Queries, Volume};
 
-use super::service::{self, Service};
-use crate::system::{self, cannot, fstab, run, signatures};
+use super::{format, service};
+use crate::system::{self, cannot, fstab, resolve, run, signatures, unit};
 
 /// The boot does not wait for the cluster, and systemd mounts the volume whenever that answers (systemd.mount(5)).
 const OPTIONS: &str = "_netdev,nofail,x-systemd.device-timeout=infinity,discard,noatime";
@@ -46,14 +45,14 @@ async fn mount_volume(cluster: &Cluster, name: &str, folder: &Path) -> Result<St
     service::check_installed()?;
     fstab::check_writable()?;
     let name = &cluster.volume(name).await?.name;
-    let (service, daemons) = (Service::of(name), daemons(cluster).await?);
+    let (service, daemons) = (service::of(name), daemons(cluster).await?);
     let is_listed = is_listed(&fstab::read()?, name, folder)?;
     let device = Path::new(fstab::VOLUMES).join(name);
     let is_mounted = find(name)?.is_some_and(|it| it.mounts.iter().any(|it| folder == it));
     let mut text = String::new();
     if !is_mounted {
         check_empty(folder)?;
-        // Only a closed volume shows whether it has data. Another one may also have had this name.
+        // Only a volume that was just opened shows whether it has data. Another one may also have had this name.
         if service.is_active()? {
             detach(name, false).await?;
             service.stop()?;
@@ -63,13 +62,14 @@ async fn mount_volume(cluster: &Cluster, name: &str, folder: &Path) -> Result<St
     if !service.is_active()? {
         service::check_key(&before)?;
         check_free(&before, find(name)?.as_ref())?;
-        service.start()?;
+        // It would go on trying.
+        service.start().or_else(|failure| service.stop().and(Err(failure)))?;
     }
     let mounting = async {
         let kind = match file_system(&device)? {
             Some(kind) => kind,
             None => {
-                format(&before, &cluster.volume(name).await?, &device)?;
+                format::if_blank(cluster, &before, &device).await?;
                 text = format!("Formatted the new volume {name} with ext4.\n");
                 "ext4".to_owned()
             }
@@ -88,11 +88,12 @@ async fn mount_volume(cluster: &Cluster, name: &str, folder: &Path) -> Result<St
         service.stop()?;
     }
     let (kind, point) = (mounted?, fstab::field(&folder.to_string_lossy()));
-    service.enable(&daemons)?;
+    service.set_drop_in(&service::drop_in(&daemons))?;
+    service.enable()?;
     if !is_listed {
         fstab::add(&format!("{} {point} {kind} {OPTIONS} 0 0", device.display()))?;
     }
-    run("systemctl", ["daemon-reload"])?;
+    unit::reload()?;
     Ok(format!("{text}Volume {name} is mounted on {}, now and at every boot.\n", folder.display()))
 }
 
@@ -177,22 +178,9 @@ pub(super) async fn unmount(target: &str) -> Result<String, Failure> {
         fstab::remove(point)?;
     }
     if matches!(name.parse()?, Source::Volume(_)) && service::check_installed().is_ok() {
-        Service::of(name).remove()?;
+        service::of(name).remove()?;
     }
     Ok(format!("{name} is no longer mounted on this host. It keeps its data.\n"))
-}
-
-/// The absolute path without symbolic links, as the kernel lists it. It need not exist.
-fn resolve(folder: &Path) -> Result<PathBuf, Failure> {
-    let folder = std::path::absolute(folder).map_err(cannot("find", folder))?;
-    let resolved = folder.ancestors().find_map(|known| {
-        let rest = folder.strip_prefix(known).ok()?;
-        Some(known.canonicalize().ok()?.components().chain(rest.components()).collect::<PathBuf>())
-    });
-    let is_plain = |it: &PathBuf| {
-        it.to_str().is_some_and(|text| !text.contains(char::is_control) && !text.contains("/.."))
-    };
-    resolved.filter(is_plain).ok_or_else(|| Failure::usage(format!("{folder:?} is no plain path")))
 }
 
 fn find(name: &str) -> Result<Option<Attached>, Failure> {
@@ -265,35 +253,6 @@ fn file_system(device: &Path) -> Result<Option<String>, Failure> {
     }
 }
 
-/// The lack of a signature does not show that a volume is empty. It must have been so `before` it was attached, and nobody else
-/// may have opened it since.
-fn format(before: &Volume, now: &Volume, device: &Path) -> Result<(), Failure> {
-    let name = &before.name;
-    if (now.id, now.epoch.0) != (before.id, before.epoch.0 + 1) {
-        let why = format!("volume {name} was opened by another program meanwhile");
-        return Err(Failure::new(Code::Conflict, why).with_hint("repeat the command"));
-    }
-    if !is_blank(before) {
-        let why = format!("volume {name} has no file system, but may have other data");
-        return Err(Failure::new(Code::Unsafe, why).with_hint(format!(
-            "to erase that, run 'sudo systemctl start torusblk@{name}' and 'sudo mkfs.ext4 {}', and repeat the command",
-            device.display()
-        )));
-    }
-    let (user, group) = caller()?.map_or((0, 0), |it| (it.uid.as_raw(), it.gid.as_raw()));
-    let owner = format!("root_owner={user}:{group}");
-    run("mkfs.ext4", [Path::new("-qE"), Path::new(&owner), device]).map(drop)
-}
-
-/// Whether it certainly has no data: none in its head, none in a log after that, and none to come from elsewhere.
-fn is_blank(volume: &Volume) -> bool {
-    volume.head.as_ref().is_none_or(|head| head.used_bytes == 0)
-        && volume.windows.is_empty()
-        && volume.parent.is_none()
-        && volume.feed.is_none()
-        && volume.replay().is_none()
-}
-
 fn mount_at(device: &Path, folder: &Path, options: &str) -> Result<(), Failure> {
     run("mount", [Path::new("-o"), Path::new(options), device, folder]).map(drop)
 }
@@ -312,14 +271,5 @@ mod tests {
             [check("data", "/srv/new"), check("new", "/home"), check("new", point)],
             [None; 3]
         );
-    }
-
-    #[test]
-    fn a_folder_has_one_name() {
-        let temporary = tempfile::tempdir().unwrap();
-        let top = temporary.path().canonicalize().unwrap();
-        std::os::unix::fs::symlink(&top, top.join("link")).unwrap();
-        assert_eq!(resolve(&top.join("link/a/b/")).unwrap(), top.join("a/b"));
-        assert!(resolve(&top.join("a\nb")).is_err() && resolve(&top.join("a/../b")).is_err());
     }
 }

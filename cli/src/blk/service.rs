@@ -3,18 +3,17 @@
 use std::env;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use torus_client::address::Address;
 use torus_client::{Code, Failure};
 use torus_metadata::Volume;
 
-use crate::system::{cannot, delete, lack_of, last_error, output, run, write};
+use crate::system::cannot;
+use crate::system::unit::{Unit, lack_of};
 
 /// Its `EnvironmentFile=`.
 pub(super) const ENVIRONMENT: &str = "/etc/default/torus";
-
-pub(super) struct Service(String);
 
 pub(super) fn check_installed() -> Result<(), Failure> {
     lack_of("torusblk@.service").map_or(Ok(()), |why| {
@@ -58,54 +57,15 @@ pub(super) fn check_key(volume: &Volume) -> Result<(), Failure> {
         .with_hint(format!("set TORUS_KEY_FILE or TORUS_KEY_COMMAND in {ENVIRONMENT}")))
 }
 
-impl Service {
-    pub(super) fn of(volume: &str) -> Self {
-        Self(format!("torusblk@{volume}.service"))
-    }
+pub(super) fn of(volume: &str) -> Unit {
+    Unit::new(format!("torusblk@{volume}.service"), "mount")
+}
 
-    pub(super) fn is_active(&self) -> Result<bool, Failure> {
-        Ok(output("systemctl", ["is-active", &self.0])?.status.success())
-    }
-
-    /// Returns when the device is there.
-    pub(super) fn start(&self) -> Result<(), Failure> {
-        let Err(failure) = self.systemctl("start") else { return Ok(()) };
-        let reason = last_error(&self.0).unwrap_or_else(|| failure.line());
-        // It would go on trying.
-        self.stop()?;
-        Err(Failure::failed(format!("{} did not start: {reason}", self.0)))
-    }
-
-    pub(super) fn stop(&self) -> Result<(), Failure> {
-        self.systemctl("stop")
-    }
-
-    /// It also gets the addresses of these daemons, as the disk of the local one may be dead at a later boot. The environment
-    /// file overrides them (systemd.exec(5)).
-    pub(super) fn enable(&self, daemons: &[Address]) -> Result<(), Failure> {
-        let list = Vec::from_iter(daemons.iter().map(Address::as_str)).join(",").replace('%', "%%");
-        let text = format!(
-            "# Written by 'torusblk mount'.\n[Service]\nEnvironment=TORUS_CLUSTER={list}\n"
-        );
-        write(&self.drop_in_file(), text).map_err(cannot("write", &self.drop_in_file()))?;
-        self.systemctl("enable")
-    }
-
-    /// Stops it for good.
-    pub(super) fn remove(&self) -> Result<(), Failure> {
-        self.systemctl("disable")?;
-        delete(&self.drop_in_file())?;
-        run("systemctl", ["daemon-reload"])?;
-        self.stop()
-    }
-
-    fn drop_in_file(&self) -> PathBuf {
-        PathBuf::from(format!("/etc/systemd/system/{}.d/50-torus-mount.conf", self.0))
-    }
-
-    fn systemctl(&self, verb: &str) -> Result<(), Failure> {
-        run("systemctl", [verb, &self.0]).map(drop)
-    }
+/// The service gets the addresses of these daemons, as the disk of the local one may be dead at a later boot. The environment
+/// file overrides them (systemd.exec(5)).
+pub(super) fn drop_in(daemons: &[Address]) -> String {
+    let list = Vec::from_iter(daemons.iter().map(Address::as_str)).join(",").replace('%', "%%");
+    format!("# Written by 'torusblk mount'.\n[Service]\nEnvironment=TORUS_CLUSTER={list}\n")
 }
 
 #[cfg(test)]

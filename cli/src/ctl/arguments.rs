@@ -22,7 +22,7 @@ pub(crate) use backups::{
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub(crate) use cluster::{
-    ClusterCommand, HealAfter, MaintenanceArguments, RebuildRate, Setting, Switch,
+    ClusterCommand, HealAfter, MaintenanceArguments, NewSetting, RebuildRate, Setting, Switch,
 };
 pub(crate) use disks::{DiskCommand, HostCommand, Loss, NewDisk, NewHost};
 pub(crate) use metadata::{MetadataCommand, RecoverArguments};
@@ -48,6 +48,10 @@ pub(crate) use volumes::{
 use super::batch::LabelFilter;
 use super::dry_run::DryRun;
 
+/// Those of a new cluster.
+pub(crate) const BLOCK_SIZE: &str = "512KiB";
+pub(crate) const BLOCK_SPEC: &str = "crc";
+
 /// Manage a Torus cluster.
 #[derive(Debug, Parser)]
 #[command(
@@ -55,7 +59,7 @@ use super::dry_run::DryRun;
     version = crate::VERSION,
     disable_help_subcommand = true,
     defer(help::with_groups),
-    after_help = "PEER in a command is the ID or the address of a peer, as 'torusctl peer list' shows them."
+    after_help = "'torusctl help COMMAND' shows more about a command."
 )]
 pub struct Arguments {
     /// Hosts of the cluster; one that answers is enough
@@ -179,7 +183,9 @@ pub(crate) enum Command {
     },
     /// Wait until the cluster is healthy and all data has all its copies
     Wait(WaitArguments),
-    /// Add, drain, remove and list peers: each disk has a daemon, called a peer
+    /// Add, drain, remove and list the disks of any host
+    ///
+    /// A peer is a disk with its daemon. PEER is its ID or its address, as 'torusctl peer list' shows them.
     #[command(subcommand)]
     Peer(PeerCommand),
     /// Create a cluster on this host, join or leave one, and list its hosts
@@ -203,15 +209,15 @@ pub(crate) enum Command {
     /// Turn restored or promoted volumes into claims of Kubernetes
     #[command(subcommand)]
     Kubernetes(KubernetesCommand),
-    /// Set how lost copies are rebuilt and what new volumes get, and begin or end maintenance
+    /// Set the number of copies and other defaults, and begin or end maintenance
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Verify all copies now, and repair damaged ones
     ///
     /// Hosts also do this by themselves, so that each copy is verified every two weeks.
     Scrub {
-        /// Only the copies on these peers
-        #[arg(value_name = "PEER")]
+        /// Only the copies on the disks with these IDs or addresses
+        #[arg(value_name = "DISK")]
         peers: Vec<PeerName>,
         /// Only the blocks of this volume
         #[arg(long, value_name = "NAME")]
@@ -241,7 +247,7 @@ pub(crate) enum Command {
     Audit(AuditArguments),
     /// Restart the cluster from one host when most hosts are lost for good
     Recover(RecoverArguments),
-    /// Set the number of copies, and inspect the ring, which places blocks on peers
+    /// Inspect and change the ring, which gives each disk its share of the blocks
     #[command(subcommand)]
     Ring(RingCommand),
     /// Inspect and change the Raft group that keeps the metadata
@@ -257,19 +263,19 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArguments {
-    /// Copies of each block [default: 3, or 2 with fewer than three peers]
-    #[arg(long, visible_alias = "copies", value_name = "COPIES")]
+    /// Copies of each block [default: 3, or 2 with fewer than three disks]
+    #[arg(long = "copies", visible_alias = "replication", value_name = "COPIES")]
     pub(crate) replication: Option<u32>,
-    /// Do not add the peers yet: 'torusctl peer add' does
+    /// Do not add the disks yet: 'torusctl peer add' does
     #[arg(long)]
     pub(crate) no_ring: bool,
     /// Bytes in a block: a power of two from 64KiB to 32MiB
-    #[arg(long, value_name = "SIZE", default_value = "512KiB")]
+    #[arg(long, value_name = "SIZE", default_value = BLOCK_SIZE)]
     pub(crate) block_size: Bytes,
     /// Block layers of new volumes, outermost first
-    #[arg(long, value_name = "SPEC", default_value = "crc")]
+    #[arg(long, value_name = "SPEC", default_value = BLOCK_SPEC)]
     pub(crate) block_spec: BlockSpec,
-    /// How many peers may vote on the metadata: 1, 3, 5, 7 or 9 [default: 5]
+    /// How many disks may vote on the metadata: 1, 3, 5, 7 or 9 [default: 5]
     #[arg(long, value_name = "NUMBER")]
     pub(crate) voters: Option<u32>,
     /// For scripts that may run early or twice: wait for the daemon, and accept a cluster that exists
@@ -286,11 +292,11 @@ pub(crate) struct StatusArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct SpaceArguments {
-    /// For volumes on peers of this class, like ssd, or on 'any' [default: as for new volumes]
+    /// For volumes on disks of this class, like ssd, or on 'any' [default: as for new volumes]
     #[arg(long, value_name = "CLASS", value_parser = optional::<DiskClass>)]
     pub(crate) class: Option<ClassChoice>,
     /// For volumes with this many copies [default: as set for the cluster]
-    #[arg(long, visible_alias = "copies", value_name = "COPIES")]
+    #[arg(long = "copies", visible_alias = "replication", value_name = "COPIES")]
     pub(crate) replication: Option<u32>,
 }
 
@@ -347,7 +353,7 @@ pub(crate) enum RingCommand {
     /// Show the ring
     #[command(alias = "show")]
     Get,
-    /// Set how many copies of each block there are
+    /// The same as 'torusctl cluster set copies'
     SetReplication {
         #[arg(value_name = "COPIES")]
         replication: u32,

@@ -99,7 +99,7 @@ pub(super) async fn sign_credentials(
     users::add(cluster, new).await.map_err(|failure| {
         Failure::failed(format!(
             "new credentials are in {}, but they end in a week, and the cluster does not list or renew them \
-             yet: {}; run the command again when 'torusctl status' shows a leader",
+             yet: {}; run the command again when most hosts are up",
             file.display(),
             failure.line()
         ))

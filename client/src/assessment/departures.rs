@@ -91,7 +91,7 @@ fn check_last(metadata: &Metadata, after: &Ring, effect: &Effect) -> Result<(), 
         && effect.successor.is_none()
         && metadata.group.members.iter().all(|member| effect.leaving.contains(&member.node));
     if is_emptied || leave_all {
-        return Err(Failure::new(Code::Unsafe, "no peer would be left to store blocks")
+        return Err(Failure::new(Code::Unsafe, "no disk would be left to store blocks")
             .with_hint("add another one first"));
     }
     Ok(())
@@ -111,7 +111,7 @@ fn check_answering(
         true => format!("'torusctl peer remove {} --force'", metadata.name_in_commands(daemon)),
         false => "'torusctl peer replace' with --force".to_owned(),
     };
-    let reason = format!("peer {daemon} does not answer, so its blocks cannot be moved");
+    let reason = format!("disk {daemon} does not answer, so its blocks cannot be moved");
     Err(Failure::new(Code::Unavailable, reason)
         .with_hint(format!("start it, or if it is gone for good, run {command}")))
 }
@@ -140,7 +140,7 @@ pub(super) fn endless_drain(evidence: &Evidence, effect: &Effect) -> Option<Obje
     });
     let remedy = evidence.remedy(|daemon| leaving.contains(daemon))?;
     let failure = check_places(metadata, &before, &after).err()?;
-    let reason = format!("without the peers that are down, {}", failure.message());
+    let reason = format!("without the disks that are down, {}", failure.message());
     Some(unsafe_change(reason, remedy, Some(Force::LoseCopies), Vec::new()))
 }
 
@@ -177,7 +177,7 @@ fn check_own_copies(metadata: &Metadata, new: &Volume, statuses: &Statuses) -> R
     }
     let (name, needed) = (&new.name, Bytes(needed));
     Err(too_small(format!(
-        "the new copies of volume {name} need {needed}, and would fill the peers"
+        "the new copies of volume {name} need {needed}, and would fill the disks"
     )))
 }
 
@@ -222,7 +222,7 @@ fn check_places(metadata: &Metadata, before: &Ring, after: &Ring) -> Result<(), 
     let loses = |class: Option<&DiskClass>| {
         leaving.iter().any(|it| class.is_none() || it.class.as_ref() == class)
     };
-    let fewer = "or lower the number of copies with 'torusctl ring set-replication'";
+    let fewer = "or lower the number of copies with 'torusctl cluster set copies'";
     let verdicts = judge(&situation, metadata.volumes.iter().chain([&new]));
     for cause in verdicts.iter().flat_map(|verdict| &verdict.causes) {
         let Cause::Shortage(shortage) = cause else { continue };
@@ -231,9 +231,9 @@ fn check_places(metadata: &Metadata, before: &Ring, after: &Ring) -> Result<(), 
                 format!(
                     "blocks have {} copies, and {} would be left",
                     copies.min(peers),
-                    count(found, "peer")
+                    count(found, "disk")
                 ),
-                format!("add a peer first, {fewer}"),
+                format!("add a disk first, {fewer}"),
             ),
             &Shortage::Hosts { copies, found } if found < hosts => (
                 format!(
@@ -307,9 +307,9 @@ fn check_room(
     let (moving, class, room) = (Bytes(moving), of_class(" of the class ", pool), Bytes(room));
     Err(Failure::new(
         Code::NoSpace,
-        format!("{moving} must move, and the other peers{class} have room for {room}"),
+        format!("{moving} must move, and the other disks{class} have room for {room}"),
     )
-    .with_hint("add a peer first"))
+    .with_hint("add a disk first"))
 }
 
 /// Refuses a ring whose hosts are too small for the copies.
@@ -351,7 +351,7 @@ mod tests {
             &["2", "3"],
             &[1, 2, 3],
             expect![
-                "blocks have 2 copies, and 1 peer would be left; add a peer first, or lower the number of copies with 'torusctl ring set-replication'"
+                "blocks have 2 copies, and 1 disk would be left; add a disk first, or lower the number of copies with 'torusctl cluster set copies'"
             ],
         );
     }
@@ -365,7 +365,7 @@ mod tests {
             let leaving = metadata.find_all(&[name.parse().unwrap()]).unwrap();
             check(&metadata, &leaving, &[], &statuses).unwrap_err().line()
         };
-        expect!["blocks have copies on 3 hosts, and 2 hosts would be left; add a host first, or lower the number of copies with 'torusctl ring set-replication'"]
+        expect!["blocks have copies on 3 hosts, and 2 hosts would be left; add a host first, or lower the number of copies with 'torusctl cluster set copies'"]
             .assert_eq(&check("a* a b* b c*", "c"));
         expect!["volumes store 19.5 GiB, and the hosts would have room for 19.0 GiB; add a disk to the smallest host first"]
             .assert_eq(&check("a* a b* b c* c", "5"));
@@ -383,7 +383,7 @@ mod tests {
             &["3"],
             &[1, 2],
             expect![
-                "peer 3 (127.0.0.1:40003) does not answer, so its blocks cannot be moved; start it, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'"
+                "disk 3 (127.0.0.1:40003) does not answer, so its blocks cannot be moved; start it, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'"
             ],
         );
     }
@@ -398,7 +398,7 @@ mod tests {
         let metadata = metadata(&[1, 2, 3]);
         let leaving = metadata.find_all(&["3".parse().unwrap()]).unwrap();
         let failure = check(&metadata, &leaving, &[], &statuses).unwrap_err();
-        expect!["5.0 GiB must move, and the other peers have room for 0 B; add a peer first"]
+        expect!["5.0 GiB must move, and the other disks have room for 0 B; add a disk first"]
             .assert_eq(&failure.line());
     }
 }

@@ -111,7 +111,7 @@ impl Evidence {
         }
         let names = |all: &[String]| some_names(all.iter().map(String::as_str));
         let steps = [
-            (!down.is_empty()).then(|| format!("start peer {}", names(&down))),
+            (!down.is_empty()).then(|| format!("start disk {}", names(&down))),
             (!announced.is_empty()).then(|| {
                 format!(
                     "wait until host {} has left maintenance",
@@ -119,7 +119,7 @@ impl Evidence {
                 )
             }),
             (!sick.is_empty()).then(|| {
-                format!("correct what 'torusctl status' says about peer {}", names(&sick))
+                format!("correct what 'torusctl status' says about disk {}", names(&sick))
             }),
         ];
         let steps: Vec<_> = steps.into_iter().flatten().collect();

@@ -39,11 +39,11 @@ fn of_volumes(evidence: &Evidence, effect: &Effect) -> Vec<Objection> {
         daemon.peer().is_some_and(|peer| ring.members.iter().all(|member| member.peer != peer))
     };
     let advice = evidence.remedy(leaves);
-    let advice = advice.unwrap_or_else(|| "first add a peer, or choose fewer copies".to_owned());
+    let advice = advice.unwrap_or_else(|| "first add a disk, or choose fewer copies".to_owned());
     let objection = |((is_latent, why), volumes): ((bool, String), Vec<&Volume>)| {
         let names = some_names(volumes.iter().map(|volume| &*volume.name));
         let when =
-            if is_latent { " once the peers that are sick or in maintenance go down" } else { "" };
+            if is_latent { " once the disks that are sick or in maintenance go down" } else { "" };
         let reason = format!("this would stop volume {names}{when}: {why}");
         unsafe_change(reason, &advice, None, volumes.iter().map(|volume| volume.id).collect())
     };
@@ -56,7 +56,7 @@ fn reason(cause: &Cause) -> String {
             let (needed, left) = demand(class.as_ref(), *found, *needed);
             format!("writes need {needed}, and {left} would be up")
         }
-        Cause::NoSpace => "the peers that would be left are full".to_owned(),
+        Cause::NoSpace => "the disks that would be left are full".to_owned(),
         _ => "they could have the only copy of some blocks".to_owned(),
     }
 }
@@ -79,6 +79,6 @@ fn of_voters(evidence: &Evidence, effect: &Effect, voters: &BTreeSet<NodeId>) ->
          be left"
     );
     let leaves = |daemon: &Daemon| daemon.id.is_some_and(|id| effect.leaving.contains(&NodeId(id)));
-    let advice = evidence.remedy(leaves).unwrap_or_else(|| "first add another peer".to_owned());
+    let advice = evidence.remedy(leaves).unwrap_or_else(|| "first add another disk".to_owned());
     Some(unsafe_change(reason, advice, None, Vec::new()))
 }

@@ -87,7 +87,7 @@ pub(super) async fn stranding(
         }
     };
     let objection = |Obstacle { reason, volumes, .. }| {
-        let reason = format!("a peer stops working without the Raft group, and {reason}");
+        let reason = format!("a disk stops working without the metadata, and {reason}");
         unsafe_change(reason, "use 'torusctl peer remove', which moves its blocks", None, volumes)
     };
     obstacles.map(objection).collect()
@@ -138,7 +138,7 @@ fn too_few_peers(evidence: &Evidence, stopping: &[Daemon]) -> Vec<Obstacle> {
                 Some(format!("volumes need {needed}, and {left} would be left"))
             }
             Cause::NoSpace if !before.causes.contains(cause) => {
-                Some("the other peers are too full for writes".to_owned())
+                Some("the other disks are too full for writes".to_owned())
             }
             _ => None,
         });
@@ -230,7 +230,7 @@ async fn unreadable(
     let groups = [(passing, false), (permanent, true)].into_iter();
     let obstacles = groups.filter(|(found, _)| !found.is_empty()).map(|(found, is_permanent)| {
         let names = last_copies::list(&found);
-        let reason = format!("only these peers have a copy{pieces} of blocks of volume {names}");
+        let reason = format!("only these disks have a copy{pieces} of blocks of volume {names}");
         Obstacle { reason, is_permanent, volumes: found.iter().map(|it| it.volume).collect() }
     });
     Ok(obstacles.collect())

@@ -100,7 +100,7 @@ fn flaw_of_ssh_key(key: &str) -> Option<&'static str> {
         Some("is not a private key; if its name ends in .pub, leave that out")
     } else if key.lines().any(is_encrypted) {
         Some(
-            "has a passphrase, which peers cannot enter; make a key for the store with 'ssh-keygen -N \"\" -f FILE'",
+            "has a passphrase, which daemons cannot enter; make a key for the store with 'ssh-keygen -N \"\" -f FILE'",
         )
     } else {
         None

@@ -248,6 +248,6 @@ async fn check_shared(cluster: &Cluster, name: &String, is_new: bool) -> Result<
         return Ok(());
     }
     remove(cluster, name).await?;
-    Err(Failure::new(Code::WrongState, format!("the peers do not share this folder: {failure}"))
+    Err(Failure::new(Code::WrongState, format!("the hosts do not share this folder: {failure}"))
         .with_hint("mount the same file system there on every host, and add it again"))
 }

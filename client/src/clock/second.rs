@@ -64,13 +64,17 @@ impl FromStr for Second {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // Otherwise a misspelt zone would be UTC.
-        if std::env::var_os("TZ").is_some() && TimeZone::try_system().is_err() {
-            let unknown = |why| format!("{why}; the variable TZ names no known time zone");
-            return Self::without_local_zone(text).map_err(unknown);
-        }
-        parse(text, Self::now(), Some(&TimeZone::system()))
+        let local = local_zone();
+        parse(text, Self::now(), local.as_ref()).map_err(|why| match local {
+            Some(_) => why,
+            None => format!("{why}; the variable TZ names no known time zone"),
+        })
     }
+}
+
+/// `None` if the variable `TZ` is misspelt. Otherwise that would mean UTC.
+pub(super) fn local_zone() -> Option<TimeZone> {
+    (std::env::var_os("TZ").is_none() || TimeZone::try_system().is_ok()).then(TimeZone::system)
 }
 
 /// In a form that can be parsed again anywhere.

@@ -55,7 +55,7 @@ pub fn read_authorities(path: &Path) -> io::Result<Vec<Arc<Authority>>> {
         } else {
             "is damaged, or has no key of a cluster"
         };
-        let text = format!("it {flaw}; copy the file from another peer of the cluster");
+        let text = format!("it {flaw}; copy the file from another host of the cluster");
         io::Error::new(io::ErrorKind::InvalidData, text)
     })
 }

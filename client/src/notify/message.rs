@@ -55,7 +55,7 @@ impl Message {
             list("Resolved", &news.ended, what),
             list("Still open", &news.open, |it| it.message.clone()),
             format!(
-                "\nSent at {} by the peer at {sender}. 'torusctl status' shows how the cluster is now.\n",
+                "\nSent at {} by the daemon at {sender}. 'torusctl status' shows how the cluster is now.\n",
                 utc(at_ms)
             ),
         ];

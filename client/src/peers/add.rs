@@ -32,7 +32,7 @@ pub struct Added {
 /// Adds the peers with these names.
 pub async fn named(cluster: &Cluster, names: &[PeerName]) -> Result<Added, Failure> {
     let (_, peers) = find(cluster, names).await?;
-    add(cluster, &peers, &[]).await
+    add(cluster, &peers, with_peers).await
 }
 
 /// Adds the first peer of a host. A small cluster [gets another copy](with_host) with it, if there is room for that.
@@ -44,26 +44,24 @@ pub async fn host(cluster: &Cluster, name: &PeerName) -> Result<Added, Failure> 
         let effect = Effect { ring: Some(ring), ..Effect::default() };
         if let Err(objection) = admit(cluster, effect, Force::No).await {
             let shortage = Some(format!(
-                "volumes do not get {copies} copies yet ({}); run 'torusctl ring set-replication {copies}' later",
+                "volumes do not get {copies} copies yet ({}); run 'torusctl cluster set copies {copies}' later",
                 objection.line()
             ));
-            return Ok(Added { shortage, ..add(cluster, &peers, &[]).await? });
+            return Ok(Added { shortage, ..add(cluster, &peers, with_peers).await? });
         }
     }
-    let ring = cluster.change_ring(|ring| with_host(ring, &peers)).await?;
-    let shortage = shortage_warning(cluster, &before).await?;
-    Ok(Added { peers: missing(&before, &peers), silent: Vec::new(), ring, shortage })
+    add(cluster, &peers, with_host).await
 }
 
 /// Adds every peer that answers.
 pub async fn all(cluster: &Cluster) -> Result<Added, Failure> {
     let gathered = gather(cluster, 1).await?;
     if gathered.up.is_empty() {
-        return Err(Failure::new(Code::Unavailable, "no peer answers")
+        return Err(Failure::new(Code::Unavailable, "no disk answers")
             .with_hint("start daemons with torusd, and see 'torusctl peer list'"));
     }
     let silent = missing(&gathered.metadata.ring, &gathered.silent);
-    add(cluster, &gathered.up, &silent).await
+    Ok(Added { silent, ..add(cluster, &gathered.up, with_peers).await? })
 }
 
 /// Gives a member a vote, in place of `instead_of` if that is given.
@@ -80,11 +78,19 @@ pub async fn promote(
     cluster.administer(cluster.admin.promote(member, instead_of)).await.map(drop)
 }
 
-async fn add(cluster: &Cluster, peers: &[Peer], silent: &[Peer]) -> Result<Added, Failure> {
+fn with_peers(ring: &Ring, peers: &[Peer]) -> Option<Ring> {
+    change(ring, peers, &[])
+}
+
+async fn add(
+    cluster: &Cluster,
+    peers: &[Peer],
+    extend: fn(&Ring, &[Peer]) -> Option<Ring>,
+) -> Result<Added, Failure> {
     let before = cluster.ring().await?;
-    let ring = cluster.change_ring(|ring| change(ring, peers, &[])).await?;
+    let ring = cluster.change_ring(|ring| extend(ring, peers)).await?;
     let shortage = shortage_warning(cluster, &before).await?;
-    Ok(Added { peers: missing(&before, peers), silent: silent.to_vec(), ring, shortage })
+    Ok(Added { peers: missing(&before, peers), silent: Vec::new(), ring, shortage })
 }
 
 /// The peers with these names, each of which must answer. Those that wait for a cluster join this one.
@@ -118,7 +124,7 @@ pub(super) async fn find(
         }
     });
     let found = found.await?;
-    found.ok_or_else(|| last.unwrap_or_else(|| Failure::new(Code::Unavailable, "no peer answers")))
+    found.ok_or_else(|| last.unwrap_or_else(|| Failure::new(Code::Unavailable, "no disk answers")))
 }
 
 /// Lets a daemon join that waits for a cluster, or was removed from this one.
@@ -180,15 +186,15 @@ fn choose(
             continue;
         }
         return Err(if named.is_empty() {
-            Failure::new(Code::NotFound, format!("there is no peer {name}"))
+            Failure::new(Code::NotFound, format!("there is no disk {name}"))
                 .with_hint("start it with torusd, and see 'torusctl peer list'")
         } else if named.iter().all(|peer| !peer.stores_blocks()) {
-            Failure::new(Code::WrongState, format!("peer {name} only votes"))
+            Failure::new(Code::WrongState, format!("daemon {name} has no disk, and only votes"))
                 .with_hint("start it without --no-storage to store blocks there")
         } else {
             let error = named.iter().find_map(|peer| status(peer)?.clone().err());
             let error = error.unwrap_or(PeerError::NoReply);
-            Failure::new(Code::Unavailable, format!("cannot add peer {name}: {error}"))
+            Failure::new(Code::Unavailable, format!("cannot add disk {name}: {error}"))
                 .with_hint("start it, and see 'torusctl peer list'")
         });
     }
@@ -223,13 +229,13 @@ mod tests {
         check(
             &["2", "3"],
             expect![
-                "cannot add peer 3: it does not answer; start it, and see 'torusctl peer list'"
+                "cannot add disk 3: it does not answer; start it, and see 'torusctl peer list'"
             ],
         );
         check(
             &["127.0.0.1:40009"],
             expect![
-                "there is no peer 127.0.0.1:40009; start it with torusd, and see 'torusctl peer list'"
+                "there is no disk 127.0.0.1:40009; start it with torusd, and see 'torusctl peer list'"
             ],
         );
     }

@@ -191,7 +191,7 @@ async fn find_replacement(
     let old_is_in_ring = ids(&leaving).into_iter().any(|id| metadata.is_in_ring(id));
     let stores_blocks = |peer: &Peer| old_is_in_ring && metadata.is_in_ring(peer.id);
     if joining.iter().any(|peer| is_old(peer) || stores_blocks(peer)) {
-        return Err(Failure::new(Code::WrongState, format!("peer {new} stores blocks already"))
+        return Err(Failure::new(Code::WrongState, format!("disk {new} stores blocks already"))
             .with_hint(format!("name a new one, or remove {old} without a replacement")));
     }
     Ok((metadata, leaving, joining))

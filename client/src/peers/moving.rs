@@ -49,7 +49,7 @@ async fn follow_move(
         return Ok(());
     }
     let stop = observer.stop()?;
-    observer.step(format!("moving blocks of peer {}", names(leaving.to_vec())));
+    observer.step(format!("moving blocks of disk {}", names(leaving.to_vec())));
     let (mut total, mut last, mut answered, mut moved) = (0, u64::MAX, now(), now());
     loop {
         let members = cluster.ring().await?.members;
@@ -71,7 +71,7 @@ async fn follow_move(
         } else if answered.elapsed() > SILENCE_TIMEOUT {
             return Err(Failure::new(
                 Code::Unavailable,
-                format!("peer {} stopped answering", names(leaving.to_vec())),
+                format!("disk {} stopped answering", names(leaving.to_vec())),
             )
             .with_hint("start it and repeat the command"));
         }
@@ -90,7 +90,7 @@ async fn follow_move(
 }
 
 pub(super) fn added_again() -> Failure {
-    Failure::new(Code::Conflict, "a peer was added again while its blocks were moved to others")
+    Failure::new(Code::Conflict, "a disk was added again while its blocks were moved to others")
 }
 
 /// Blocks that the peers still have; `None` while one of them does not answer.

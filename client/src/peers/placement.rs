@@ -71,7 +71,7 @@ pub async fn set_weights(
     {
         let size = Bytes(peer.size_blocks * u64::from(metadata.global.block_size));
         let peer = Daemon::from(peer);
-        return Err(Failure::new(Code::WrongState, format!("peer {peer} has only {size}"))
+        return Err(Failure::new(Code::WrongState, format!("disk {peer} has only {size}"))
             .with_hint("restart it with a larger size"));
     }
     metadata.ring = cluster.change_ring(|ring| with_weights(ring, &weights)).await?;
@@ -142,7 +142,7 @@ fn in_blocks(
         let members: Vec<_> =
             members.filter(|id| named.iter().any(|it| it.peer() == Some(*id))).collect();
         if members.is_empty() {
-            return Err(Failure::new(Code::WrongState, format!("peer {peer} stores no blocks")));
+            return Err(Failure::new(Code::WrongState, format!("disk {peer} stores no blocks")));
         }
         blocks.extend(
             members.into_iter().map(|id| (id, size.0 / u64::from(metadata.global.block_size))),

@@ -14,6 +14,9 @@ use crate::metadata::Metadata;
 use crate::text::count;
 use crate::{Code, Failure};
 
+/// The number of copies that a cluster gets unless somebody chooses another.
+pub const USUAL_COPIES: u32 = 3;
+
 /// The ring with the peers `joining` and without those of `leaving`, in one step. `None` if it is like this
 /// already. Peers that stay keep their weight.
 pub fn change(ring: &Ring, joining: &[Peer], leaving: &[PeerId]) -> Option<Ring> {
@@ -30,10 +33,7 @@ pub fn change(ring: &Ring, joining: &[Peer], leaving: &[PeerId]) -> Option<Ring>
 /// The ring with the peers of a host that joins. If the ring has a copy on each of its hosts, and fewer than three, the new
 /// host gets one too. Any other number was chosen by somebody, and stays.
 pub fn with_host(ring: &Ring, joining: &[Peer]) -> Option<Ring> {
-    const USUAL_COPIES: u32 = 3;
-    let hosts = |ring: &Ring| {
-        Domains::of(ring).hosts(&Vec::from_iter(ring.members.iter().map(|member| member.peer)))
-    };
+    let hosts = |ring: &Ring| Domains::of(ring).all_hosts();
     let after = change(ring, joining, &[])?;
     let gains_copy = ring.replication < USUAL_COPIES
         && ring.replication as usize == hosts(ring)
@@ -77,7 +77,7 @@ pub async fn balance(
     if !metadata.ring.members.iter().all(is_up) {
         return Err(Failure::new(
             Code::Unavailable,
-            "the ring is not balanced while a peer is down",
+            "the disks are not balanced while one is down",
         )
         .with_hint("see 'torusctl status'"));
     }
@@ -110,15 +110,15 @@ pub fn too_small(ring: &Ring) -> Option<String> {
     let (members, copies) = (ring.members.len(), ring.replication);
     let needed = Domains::of(ring).needed(copies as usize).copies;
     (members < needed).then(|| format!(
-        "volumes need {needed} peers for {copies} copies, and only {} can store blocks: add a peer, or run \
-         'torusctl ring set-replication {members}'",
-        count(members, "peer")
+        "volumes need {needed} disks for {copies} copies, and only {} can store blocks: add a disk, or run \
+         'torusctl cluster set copies {members}'",
+        count(members, "disk")
     ))
 }
 
 /// A sentence about the ring.
 pub fn summary(ring: &Ring) -> String {
-    let peers = count(ring.members.len(), "peer");
+    let peers = count(ring.members.len(), "disk");
     format!("Blocks are stored on {peers}, {} of each.", count(copies(ring), "copy"))
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn describe(cause: &Cause) -> String {
             );
         }
         Cause::Shortage(Shortage::Peers { copies, found }) => {
-            return format!("{copies} copies need {copies} peers, and the ring has {found}");
+            return format!("{copies} copies need {copies} disks, and the cluster has {found}");
         }
         Cause::Shortage(Shortage::Hosts { copies, found }) => {
             return format!("{copies} copies share {}", count(*found, "host"));
@@ -53,21 +53,21 @@ pub(crate) fn describe(cause: &Cause) -> String {
         Cause::Unsound => {
             "some blocks have only damaged copies, though their data can still be read"
         }
-        Cause::EndInDoubt => "the last writes may be missing on the peers that are up",
-        Cause::Gap(Gap::LastWrites) => "no peer that is up has the last writes",
-        Cause::Gap(Gap::Blocks | Gap::List) => "no peer that is up has a copy of some blocks",
-        Cause::Gap(Gap::Pieces) => "the peers that are up have too few pieces of some blocks",
-        Cause::Gap(Gap::IntactCopy) => "no peer that is up has an intact copy of some blocks",
-        Cause::PastMargin => "the peers that are down may have the last copy of some blocks",
+        Cause::EndInDoubt => "the last writes may be missing on the disks that are up",
+        Cause::Gap(Gap::LastWrites) => "no disk that is up has the last writes",
+        Cause::Gap(Gap::Blocks | Gap::List) => "no disk that is up has a copy of some blocks",
+        Cause::Gap(Gap::Pieces) => "the disks that are up have too few pieces of some blocks",
+        Cause::Gap(Gap::IntactCopy) => "no disk that is up has an intact copy of some blocks",
+        Cause::PastMargin => "the disks that are down may have the last copy of some blocks",
         Cause::Stalled => "a request of the client has waited for 30 s",
         Cause::FillFails => "a restore or an import cannot get the rest of the data",
         Cause::Stale => "no majority has confirmed the metadata",
-        Cause::Starting => "some peers are still opening their stores",
+        Cause::Starting => "some disks are still starting",
         Cause::NoSpace => "the cluster has no room for more writes",
-        Cause::Exposed => "the last writes have fewer copies than the peers could store",
+        Cause::Exposed => "the last writes have fewer copies than the disks could store",
         Cause::Preparing => "a restore or an import is still preparing the data",
-        Cause::Replaying => "a peer is still replaying a history into it",
-        Cause::Uncounted => "the peers have not counted the blocks since the last change",
+        Cause::Replaying => "it is still being rebuilt from a history",
+        Cause::Uncounted => "its copies have not been counted since the last change",
     };
     text.to_owned()
 }
@@ -87,7 +87,7 @@ pub(crate) fn demand(class: Option<&DiskClass>, found: Spread, needed: Spread) -
     let class = class.map(|class| format!(" of the class {class}")).unwrap_or_default();
     match found.hosts < needed.hosts && needed.hosts > 1 {
         true => (count(needed.hosts, "host") + &class, found.hosts),
-        false => (count(needed.copies, "peer") + &class, found.copies),
+        false => (count(needed.copies, "disk") + &class, found.copies),
     }
 }
 

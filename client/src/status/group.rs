@@ -227,7 +227,7 @@ impl Group {
     }
 
     /// Whether a leader reaches a majority that can store its entries. One that has lost it may go on calling itself the leader.
-    pub(crate) fn has_quorum(&self) -> bool {
+    pub fn has_quorum(&self) -> bool {
         self.leader.is_some()
             && self.quorum_acked_ms.is_none_or(|ms| ms <= SILENCE_MAX_MS)
             && !self.lacks_room()
@@ -256,11 +256,11 @@ impl Group {
         let health = match hosts[..] {
             _ if running < needed => format!("{running} up: no majority"),
             _ if self.lacks_room() => format!("{running} up: no majority has free space"),
-            _ if self.is_split() => format!("{running} up: no leader has a majority"),
+            _ if self.is_split() => format!("{running} up: they do not reach each other"),
             [working] => may_fail(working.saturating_sub(needed), None),
             _ => may_fail(spare_domains(hosts, needed), Some("host")),
         };
-        format!("Metadata  {}, {health}\n", count(voters, "voter"))
+        format!("Metadata  {}, {health}\n", count(voters, "copy"))
     }
 }
 

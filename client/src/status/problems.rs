@@ -41,8 +41,8 @@ pub fn problems(overview: &Overview) -> Vec<Problem> {
     // Without a leader it cannot answer.
     if overview.is_silent && Severity::of(&problems) != Severity::Critical {
         problems.insert(0, ProblemCode::MetadataSilent.problem(
-            "the metadata does not answer in time, though it has a leader: try again in a few seconds; if this \
-             persists, check the network to the leader, and the load on its host",
+            "the metadata does not answer in time: try again in a few seconds; if this persists, check the \
+             network and the load of the host that 'torusctl peer list' calls the leader",
         ));
     }
     problems

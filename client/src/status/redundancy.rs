@@ -107,7 +107,7 @@ impl Safety {
         let Redundancy { blocks, incomplete, unreadable, .. } = self.redundancy;
         let all = blocks.iter().sum::<u64>() + unreadable;
         match incomplete {
-            0 if self.is_partial => "not known while peers are down or sick".to_owned(),
+            0 if self.is_partial => "not known while disks are down or sick".to_owned(),
             0 if self.used_blocks == 0 => "no blocks are stored".to_owned(),
             0 if all == 0 || self.is_counting => "not counted yet".to_owned(),
             // While nothing fails, peers count rarely, so their total lacks the newest blocks.

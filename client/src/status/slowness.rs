@@ -45,7 +45,7 @@ pub fn reasons(
     let rebuild = store.peers.safety.bytes_per_second;
     let rebuilding = (rebuild > 0).then(|| {
         format!(
-            "the peers are copying blocks at {}/s: 'torusctl cluster set rebuild-rate' limits that",
+            "blocks are being copied at {}/s: 'torusctl cluster set rebuild-rate' limits that",
             Bytes(rebuild)
         )
     });
@@ -69,7 +69,7 @@ fn slowest_disk(volume: &Volume, store: &Store) -> Option<String> {
     let (micros, daemon) = times.max_by_key(|it| it.0)?;
     (micros >= SLOW_MICROS).then(|| {
         format!(
-            "each flush waits for the disks, and that of peer {daemon} takes {} ms for one: SSDs \
+            "each flush waits for the disks, and disk {daemon} takes {} ms for one: SSDs \
              with power-loss protection are much quicker",
             milliseconds(Some(micros))
         )
@@ -107,6 +107,6 @@ mod tests {
         assert_eq!(found, ["a slow disk", "its client"]);
         store.peers.safety.bytes_per_second = 1 << 20;
         let [found] = &reasons(&db, &store, &[], &Activity::default())[..] else { panic!() };
-        assert!(found.starts_with("the peers are copying blocks at 1.0 MiB/s"), "{found}");
+        assert!(found.starts_with("blocks are being copied at 1.0 MiB/s"), "{found}");
     }
 }

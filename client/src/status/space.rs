@@ -49,12 +49,12 @@ impl Space {
         if let Some(class) = &class
             && !metadata.peers.iter().any(|peer| peer.class() == Some(class))
         {
-            return Err(Failure::new(Code::NotFound, format!("no peer has the class {class}"))
+            return Err(Failure::new(Code::NotFound, format!("no disk has the class {class}"))
                 .with_hint("'torusctl peer list' shows the classes"));
         }
         let layout = Layout::on(class, copies.unwrap_or(metadata.ring.replication));
         Self::of(&metadata, &prompt_statuses(&metadata).await, &layout).ok_or_else(|| {
-            Failure::new(Code::Unavailable, "no peer that stores blocks answers")
+            Failure::new(Code::Unavailable, "no disk that stores blocks answers")
                 .with_hint("see 'torusctl status'")
         })
     }

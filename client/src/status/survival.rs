@@ -235,7 +235,7 @@ mod tests {
             "4+2",
             "a* b* c* d* e*",
             expect![
-                "the loss of 1 host; the code 4+2 needs 6 peers, at most 2 of them on one host, and the cluster has 5 on 5 hosts, enough for 2+1 or 2+2, so some pieces have no place, and no more data is coded (db): start or add a peer, or change the code with 'torusctl volume set VOLUME --cold-code CODE'"
+                "the loss of 1 host; the code 4+2 needs 6 disks, at most 2 of them on one host, and the cluster has 5 on 5 hosts, enough for 2+1 or 2+2, so some pieces have no place, and no more data is coded (db): start or add a disk, or change the code with 'torusctl volume set VOLUME --cold-code CODE'"
             ],
         );
         check(

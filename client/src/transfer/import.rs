@@ -207,7 +207,7 @@ impl<'a> Importer<'a> {
         } else {
             return Err(Failure::usage(
                 "a stream of changes updates an existing volume; leave out --block-spec, \
-                 --replication, --encrypt, --compress, --class and the options for cold data",
+                 --copies, --encrypt, --compress, --class and the options for cold data",
             ));
         };
         Ok(Imported { size, tally, snapshot: snapshot.map(|to| to.name.clone()) })

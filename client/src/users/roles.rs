@@ -59,10 +59,10 @@ fn commands(volume: VolumeId) -> Vec<(&'static str, Command)> {
         ("delete a volume", Command::DeleteVolume { volume, force: false }),
         ("purge the trash", Command::PurgeVolume(volume)),
         (
-            "change the ring and the settings of the cluster",
+            "change the disks and the settings of the cluster",
             Command::SetRing(fixtures::ring(2, &[])),
         ),
-        ("give up the data of a peer", Command::GiveUpPeer(fixtures::peer_id(1))),
+        ("give up the data of a disk", Command::GiveUpPeer(fixtures::peer_id(1))),
         ("manage credentials and join tokens", Command::RevokeCredentials(Uuid::max())),
     ]
 }

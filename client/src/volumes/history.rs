@@ -83,11 +83,11 @@ impl Ordered {
             };
             observer.step_of_peers(format!("replaying the history into {name}"));
             if began.take_if(|it| it.elapsed() >= WARNING_DELAY).is_some() {
-                observer.warn("This takes long. 'torusctl status' says if it waits for a peer.");
+                observer.warn("This takes long. 'torusctl status' says if it waits for a disk.");
             }
             if stop.run_until_cancelled(sleep(poll.pause())).await.is_none() {
                 let hint = format!("'torusctl volume info {name}' shows it, and how to cancel it");
-                let what = "interrupted; the peers go on with the replay";
+                let what = "interrupted; the cluster goes on with the replay";
                 return Err(Failure::new(Code::Interrupted, what).with_hint(hint));
             }
         }

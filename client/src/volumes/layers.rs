@@ -14,21 +14,21 @@ pub struct Layers {
     #[arg(long, value_name = "SPEC")]
     pub block_spec: Option<BlockSpec>,
     /// How many copies of the data to keep [default: as set for the cluster]
-    #[arg(long, visible_alias = "copies", value_name = "COPIES")]
+    #[arg(long = "copies", visible_alias = "replication", value_name = "COPIES")]
     pub replication: Option<u32>,
-    /// Encrypt the data on this side, with a key that peers never see.
+    /// Encrypt the data on this side, with a key that the cluster never sees.
     #[arg(long)]
     pub encrypt: bool,
 }
 
-/// The number of copies that is asked for by `--replication` or by the layer `rep` of a block spec.
+/// The number of copies that is asked for by `--copies` or by the layer `rep` of a block spec.
 pub fn copies_wanted(
     replication: Option<u32>,
     spec: Option<&BlockSpec>,
 ) -> Result<Option<u32>, Failure> {
     match (replication, spec.and_then(BlockSpec::copies)) {
         (Some(replication), Some(spec)) if replication != spec => Err(Failure::usage(format!(
-            "the block spec asks for {spec} copies and --replication for {replication}; leave one out"
+            "the block spec asks for {spec} copies and --copies for {replication}; leave one out"
         ))),
         (replication, spec) => Ok(replication.or(spec)),
     }
@@ -82,7 +82,7 @@ mod tests {
         assert_eq!(wanted("crc", None), Ok(None));
         assert_eq!(wanted("crc,rep=3", None), Ok(Some(3)));
         assert_eq!(wanted("crc,rep=3", Some(3)), Ok(Some(3)));
-        let both = "the block spec asks for 3 copies and --replication for 2; leave one out";
+        let both = "the block spec asks for 3 copies and --copies for 2; leave one out";
         assert_eq!(wanted("crc,rep=3", Some(2)), Err(both.to_owned()));
     }
 }

@@ -112,7 +112,7 @@ pub async fn repair(
         let hint = "start it, or if it is gone for good, remove it with 'torusctl peer remove'";
         return Err(Failure::new(
             Code::Unavailable,
-            format!("peer {silent} does not answer, and may have the data"),
+            format!("disk {silent} does not answer, and may have the data"),
         )
         .with_hint(hint));
     }

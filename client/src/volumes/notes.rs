@@ -53,7 +53,7 @@ mod tests {
         metadata.volumes = vec![parent, after.clone()];
         expect![[r#"
             No data moves by age yet; give it a --cold-code, or a --cold-class that differs from its class.
-            The data that it shares with base has only 1 copy: raise the replication of that volume, or flatten this one.
+            The data that it shares with base has only 1 copy: give that volume more copies, or flatten this one.
             The data that it shares with base follows the settings of that volume."#]]
         .assert_eq(&after_change(&before, &after, &metadata, &up(&[1, 2, 3, 4])).join("\n"));
     }

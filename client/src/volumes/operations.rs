@@ -308,9 +308,8 @@ pub fn resize<'a>(
             let (name, size) = (&volume.name, Bytes(volume.size));
             let why =
                 format!("volume {name} has {size}, and shrinking it can damage its file system");
-            return Err(Failure::new(Code::Unsafe, why).with_hint(
-                "choose a larger size; to shrink it, use torusctl or the API's field 'shrink'",
-            ));
+            return Err(Failure::new(Code::Unsafe, why)
+                .with_hint("choose a larger size, or shrink it with 'torusctl volume resize'"));
         }
         let discard = shrinking == Shrinking::Discard;
         changes::resize(cluster, volume, size, discard, limit, observer).await?;

@@ -36,7 +36,7 @@ pub(crate) fn is_writable(volume: &Volume, ring: &Ring) -> bool {
 pub(super) fn shortage(volume: &Volume, ring: &Ring) -> Option<Warning> {
     let copies = volume.copies(ring);
     let (code, noun, number) = if copies as usize > ring.members.len() {
-        (Code::TooFewPeers, "peer", ring.members.len())
+        (Code::TooFewPeers, "disk", ring.members.len())
     } else {
         // A cluster on one host would otherwise repeat this for each volume. It is a matter of the cluster's status.
         (Code::CopiesShareHost, "host", too_few_hosts(volume.block_spec.copies()?, ring)?)
@@ -47,7 +47,7 @@ pub(super) fn shortage(volume: &Volume, ring: &Ring) -> Option<Warning> {
         code,
         format!("the cluster has only {found} for its {copies}{effect};"),
         format!(
-            "add {noun}s, or lower that with 'torusctl volume set {} --replication {}'",
+            "add {noun}s, or lower that with 'torusctl volume set {} --copies {}'",
             volume.name,
             number.max(1)
         ),
@@ -126,7 +126,7 @@ pub(super) fn history_space(
     if bytes <= room.saturating_add(volume.history_bytes(metadata.global.block_size)) {
         return Warning::new(Code::HistorySpace, fact);
     }
-    let lead = format!("{fact}, and the peers have room for about {};", Bytes(room));
+    let lead = format!("{fact}, and the disks have room for about {};", Bytes(room));
     Warning::with_hint(Code::MayLackRoom, lead, "add disks, or choose a shorter history")
 }
 
@@ -180,7 +180,7 @@ pub(super) fn fewer_shared_copies(volume: &Volume, metadata: &Metadata) -> Optio
         Warning::with_hint(
             Code::SharedDataHasFewerCopies,
             format!("the data that it shares with {} has only {copies}:", owner.name),
-            format!("raise the replication of that volume, or {or}"),
+            format!("give that volume more copies, or {or}"),
         )
     })
 }
@@ -210,7 +210,7 @@ pub(super) fn of_placement(
         let fact = "the data that it has now stays where it is until it is cold";
         warnings.push(Warning::new(Code::DataStays, fact));
     } else if used > 0 && after.layout(ring) != before.layout(ring) {
-        let lead = "the peers move its data in the background;";
+        let lead = "its data moves in the background;";
         warnings.push(Warning::with_hint(Code::DataMoves, lead, WAIT));
     }
     // Fewer copies on the same class need no room.
@@ -224,7 +224,7 @@ pub(super) fn of_placement(
         let needed = used / u64::from(layout.copies) * u64::from(layout.copies - had);
         if free(metadata, statuses, layout) < needed {
             let class = of_class(" of the class ", layout);
-            let lead = format!("the peers{class} may have no room for its {}:", Bytes(used));
+            let lead = format!("the disks{class} may have no room for its {}:", Bytes(used));
             warnings.push(Warning::with_hint(Code::MayLackRoom, lead, "add disks, or undo this"));
         }
     }
@@ -283,7 +283,7 @@ fn of_code(volume: &Volume, metadata: &Metadata, statuses: &Statuses) -> Vec<War
         let mut warnings = vec![Warning::with_hint(Code::DataMoves, lead, WAIT)];
         let cold = volume.classes.layouts(copies).last();
         if cold.is_some_and(|layout| free(metadata, statuses, &layout) < used) {
-            let lead = "the peers may have no room for that. What does not fit stays coded:";
+            let lead = "the disks may have no room for that. What does not fit stays coded:";
             warnings.push(Warning::with_hint(Code::MayLackRoom, lead, "add disks"));
         }
         return warnings;
@@ -303,7 +303,7 @@ fn weaknesses_of_code(volume: &Volume, ring: &Ring) -> Vec<Warning> {
         warnings.push(Warning::with_hint(
             Code::CopiesWeakerThanCode,
             format!("the volume survives less than its code does, as {why};"),
-            format!("raise its replication to {}", coding.code.parity() + 1),
+            format!("raise its copies to {}", coding.code.parity() + 1),
         ));
     }
     if !Candidates::new(ring, &coding).survive_zone() && ring.check_code(&coding).is_ok() {
@@ -385,7 +385,7 @@ pub fn ignored(schedules: &NewSchedules) -> Option<Warning> {
 }
 
 pub(super) fn not_fenced(why: &Failure) -> Warning {
-    let fact = "the peers accept its writes until the volume is opened again";
+    let fact = "the cluster accepts its writes until the volume is opened again";
     Warning::new(Code::NotFenced, format!("{fact}: {}", why.line()))
 }
 
@@ -428,7 +428,7 @@ mod tests {
             "crc,rep=3",
             "",
             expect![
-                "too-few-peers: the cluster has only 2 peers for its 3 copies; add peers, or lower that with 'torusctl volume set db --replication 2'."
+                "too-few-peers: the cluster has only 2 disks for its 3 copies; add disks, or lower that with 'torusctl volume set db --copies 2'."
             ],
         );
         check(
@@ -436,7 +436,7 @@ mod tests {
             "crc,rep=3",
             "",
             expect![
-                "too-few-peers: the cluster has only 1 peer for its 3 copies, so the volume cannot be written; add peers, or lower that with 'torusctl volume set db --replication 1'."
+                "too-few-peers: the cluster has only 1 disk for its 3 copies, so the volume cannot be written; add disks, or lower that with 'torusctl volume set db --copies 1'."
             ],
         );
         check(
@@ -444,7 +444,7 @@ mod tests {
             "crc",
             "",
             expect![
-                "too-few-peers: the cluster has only 1 peer for its 2 copies; add peers, or lower that with 'torusctl volume set db --replication 1'."
+                "too-few-peers: the cluster has only 1 disk for its 2 copies; add disks, or lower that with 'torusctl volume set db --copies 1'."
             ],
         );
         check(
@@ -452,7 +452,7 @@ mod tests {
             "crc,rep=3",
             "",
             expect![
-                "copies-share-host: the cluster has only 2 hosts for its 3 copies; add hosts, or lower that with 'torusctl volume set db --replication 2'."
+                "copies-share-host: the cluster has only 2 hosts for its 3 copies; add hosts, or lower that with 'torusctl volume set db --copies 2'."
             ],
         );
         check("a* a", "crc", "", expect![""]);

@@ -14,7 +14,7 @@ use super::opening::{self, abandon, cannot_open, interrupted, maintain};
 use super::warning::Warned;
 use super::writers::{perform, perform_on};
 use crate::advice::refused;
-use crate::clock::{Second, now_ms};
+use crate::clock::{Second, moment, now_ms};
 use crate::cluster::Cluster;
 use crate::connection::Connection;
 use crate::name::{SnapshotName, repeated, shown};
@@ -49,6 +49,10 @@ pub(crate) fn no_snapshot(name: &SnapshotName) -> Failure {
         (true, Ok(_)) => {
             "a volume with a history can be exported, cloned or rewound as of a time".to_owned()
         }
+        (false, _) if moment(&name.snapshot).is_ok() => format!(
+            "choose one from 'torusctl snapshot list {volume}'; with a history, add a time of day, \
+             as in '{name} 23:50'"
+        ),
         (false, _) => format!("'torusctl snapshot list {volume}' lists the snapshots"),
     };
     Failure::new(Code::NotFound, format!("there is no snapshot {name}")).with_hint(hint)
@@ -272,12 +276,11 @@ pub async fn snapshot_space(
         return Ok(recorded);
     }
     let late = |_| match is_slow_to_count(volume, block_size) {
-        true => Failure::new(
-            Code::Unavailable,
-            "the peers have not counted the space of its snapshots yet",
-        )
-        .with_hint("try again in a few minutes"),
-        false => Failure::new(Code::Unavailable, "peers do not answer")
+        true => {
+            Failure::new(Code::Unavailable, "the space of its snapshots has not been counted yet")
+                .with_hint("try again in a few minutes")
+        }
+        false => Failure::new(Code::Unavailable, "disks do not answer")
             .with_hint("see 'torusctl status'"),
     };
     Ok(tokio::time::timeout(TIMEOUT, snapshot_usage(services, volume)).await.map_err(late)??)

@@ -1,7 +1,7 @@
 //! Makes a volume ready for the pods of a node, and takes it away again.
 //!
-//! Only a volume that the cluster has no data of is formatted. A look at the disk could not tell that from one that does not
-//! answer. The label `formatting` is there meanwhile, so that an interrupted `mkfs` is repeated. The label `formatted` takes its
+//! Only a volume that the cluster has no data of is formatted.
+//! The label `formatting` is there meanwhile, so that an interrupted `mkfs` is repeated. The label `formatted` takes its
 //! place before the first mount, and outweighs it: a node that has lost the volume may set the first one late.
 
 use std::path::Path;
@@ -9,7 +9,8 @@ use std::path::Path;
 use tonic::Status;
 use torus_client::Failure;
 use torus_client::credentials::secret_file;
-use torus_metadata::{Client, Queries, Volume};
+use torus_client::volumes::blank::is_blank;
+use torus_metadata::{Client, Volume};
 
 use super::notes::{Disk, Folder, Rights, Staged};
 use super::{Node, file_systems, labels, mounts, rights};
@@ -183,22 +184,6 @@ impl Node {
             .map_or(Ok(()), |key| secret_file::write(&folder.key(), &key))
             .map_err(Failure::from)?)
     }
-}
-
-/// Whether neither the volume nor what it was cloned from has any data.
-async fn is_blank(meta: &Client, volume: &Volume) -> Result<bool, Failure> {
-    let (mut head, mut parent) =
-        (volume.head.clone(), volume.parent.filter(|it| it.needed_by_head));
-    while head.is_none_or(|head| head.used_bytes == 0) {
-        let Some(source) = parent else { return Ok(true) };
-        let Some((_, volume)) = meta.volume_by_id(source.volume).await? else { break };
-        let Some(snapshot) = volume.snapshots.into_iter().find(|it| it.id == source.snapshot)
-        else {
-            break;
-        };
-        (head, parent) = (Some(snapshot.head), volume.parent.filter(|_| snapshot.needs_parent));
-    }
-    Ok(false)
 }
 
 async fn format(

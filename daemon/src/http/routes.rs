@@ -92,7 +92,7 @@ async fn healthz(monitor: State<Arc<Monitor>>) -> Response {
             let text = if member.is_exhausted() {
                 "the metadata disk of this daemon is full; free some space there\n"
             } else {
-                "this daemon cannot reach a majority of the voters; see 'torusctl status'\n"
+                "this daemon cannot reach most hosts; see 'torusctl status'\n"
             };
             (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
         }

@@ -60,25 +60,26 @@ impl Findings<'_> {
     pub(super) fn of_group(&mut self, group: &Group) {
         if let Some(it) = group.members.iter().find(|it| it.role == Role::Leader) {
             let message = format!(
-                "peer {} ({}) leads the metadata in term {}",
+                "disk {} ({}) leads the metadata since election {}",
                 it.id, it.address, group.term
             );
             self.add("leader".to_owned(), "new-leader", message);
         }
         let voters = group.members.iter().filter(|it| it.role.votes());
         let voters = voters.map(|it| it.id.to_string()).collect::<Vec<_>>().join(", ");
-        let members = count(group.members.len(), "member");
+        let members = count(group.members.len(), "daemon");
         self.add(
             "group".to_owned(),
             "group-changed",
-            format!("the Raft group has {members}; voters: {voters}"),
+            format!("the cluster has {members}; these keep the metadata: {voters}"),
         );
     }
 
     pub(super) fn of_peers(&mut self, store: &Store) {
         for row in store.peers.peers.iter().filter(|row| row.state != State::Starting) {
+            // Subjects are keys that all versions share.
             let (subject, name) =
-                (format!("peer {}", row.daemon.handle()), format!("peer {}", row.daemon));
+                (format!("peer {}", row.daemon.handle()), format!("disk {}", row.daemon));
             let is_present = row
                 .daemon
                 .peer()
@@ -157,18 +158,12 @@ impl Findings<'_> {
             |id| store.metadata.ring.members.iter().any(|it| Some(it.peer) == id && it.is_away);
         let all_count =
             peers.peers.iter().all(|it| !it.member || it.is_up() || is_away(it.daemon.peer()));
+        let ring = &store.metadata.ring;
+        let has_places = copies(ring) == u64::from(ring.replication);
         if safety.redundancy.incomplete > 0 {
             self.add("copies".to_owned(), "copies-missing", safety.line());
-        } else if all_count && safety.is_complete() && peers.blocks_to_move == 0 {
-            let ring = &store.metadata.ring;
-            let text = match (copies(ring), u64::from(ring.replication)) {
-                (found, wanted) if found < wanted => {
-                    format!(
-                        "blocks have only {found} of their {wanted} copies, one on each disk that is left"
-                    )
-                }
-                _ => "all blocks have all their copies again".to_owned(),
-            };
+        } else if all_count && has_places && safety.is_complete() && peers.blocks_to_move == 0 {
+            let text = "all blocks have all their copies again".to_owned();
             self.add("copies".to_owned(), "copies-restored", text);
         }
         self.of_volumes(store);
@@ -232,8 +227,9 @@ impl Findings<'_> {
                 match of_certificate(member, name, *lifetime, self.at_ms) {
                     Some(problem) => self.add(subject, &problem.code.to_string(), problem.message),
                     None => {
+                        let (id, end) = (member.id, utc(lifetime.end_ms));
                         let message =
-                            format!("the {subject} is valid until {}", utc(lifetime.end_ms));
+                            format!("the certificate {name} of disk {id} is valid until {end}");
                         self.add(subject, "certificate-renewed", message);
                     }
                 }

@@ -337,7 +337,7 @@ impl Notifier {
         };
         sending.await.map_err(|Undelivered { why, setback }| {
             tracing::warn!(receiver = name, error = why, "cannot send a notification");
-            Undelivered { why: format!("the peer at {sender} cannot send: {why}"), setback }
+            Undelivered { why: format!("the daemon at {sender} cannot send: {why}"), setback }
         })
     }
 
@@ -384,7 +384,7 @@ impl Courier for Round<'_> {
     async fn send(&mut self, news: &News) -> Result<(), Setback> {
         let Self { notifier, receiver, sample, .. } = *self;
         let mut outcome = match self.is_relayed {
-            true => Err("another peer has failed to send".to_owned().into()),
+            true => Err("another daemon has failed to send".to_owned().into()),
             false => notifier.send_at(now_ms(), receiver, self.severity, news.clone()).await,
         };
         if let Err(own) = &mut outcome

@@ -103,7 +103,7 @@ impl Worker for Recorder<'_> {
     async fn run(&mut self, _: &mut Run<'_>) -> Result<(), WorkerError> {
         let (monitor, member) = (self.monitor, self.monitor.member.as_ref());
         if is_cut_off(monitor) {
-            return Err(WorkerError::postponed("this peer reaches no majority"));
+            return Err(WorkerError::postponed("this daemon reaches no majority"));
         }
         if member.is_some_and(|it| it.level() < FeatureLevel::MONITORING) {
             return Err(WorkerError::until_upgraded());
@@ -213,8 +213,10 @@ impl Recorder<'_> {
         };
         if votes(self.monitor, client).await? {
             let address = &self.monitor.address;
-            let message =
-                format!("the peer at {address} could not reach a majority until {}", utc(now_ms()));
+            let message = format!(
+                "the daemon at {address} could not reach a majority until {}",
+                utc(now_ms())
+            );
             let (kind, subject) = ("majority-lost".to_owned(), format!("member at {address}"));
             self.record(Incident { at_ms, kind, subject, message }).await?;
         }
@@ -233,7 +235,7 @@ impl Recorder<'_> {
         {
             if total > self.damage[at] {
                 let copies = count(total - self.damage[at], "damaged copy");
-                let message = format!("the peer at {address} has {verb} {copies}");
+                let message = format!("the daemon at {address} has {verb} {copies}");
                 let (kind, subject) = (format!("damage-{verb}"), format!("disk at {address}"));
                 self.record(Incident { at_ms: now_ms(), kind, subject, message }).await?;
                 self.damage[at] = total;

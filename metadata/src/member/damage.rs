@@ -101,7 +101,7 @@ impl Damage {
     pub(super) fn set_aside(self, core: &Core) -> Result<Incident, torus_raft::Error> {
         let kept = RaftNode::set_aside(&core.raft_options())?;
         let message = format!(
-            "the peer at {} has replaced its damaged metadata by that of the others: {}; check its disk; {} has \
+            "the daemon at {} has replaced its damaged metadata by that of the others: {}; check its disk; {} has \
              what was left, and can be deleted",
             core.options.address,
             self.why,

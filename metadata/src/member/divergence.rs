@@ -34,7 +34,7 @@ pub(super) async fn prepare(
     let options = core.raft_options();
     let address = &core.options.address;
     let mut message = format!(
-        "the peer at {address} has replaced its metadata by that of the others: {divergence}"
+        "the daemon at {address} has replaced its metadata by that of the others: {divergence}"
     );
     let read = RaftNode::read_state(&options, core.machine()).await;
     let image = Image::of(&core.replica.update(std::mem::take)).without_secrets();

@@ -105,7 +105,7 @@ fn draw_command(cluster: &Cluster, random: &mut Random) -> String {
         5 => format!("member remove {host}:all"),
         6 => format!("member voters {}", pick(random, &[1, 3, 5])),
         7 => format!("peer promote {host}"),
-        8 => format!("ring set-replication {copies}"),
+        8 => format!("cluster set copies {copies}"),
         9 => format!("volume set {} --replication {copies}", pick(random, &VOLUMES)),
         _ => format!("cluster maintenance on --host {host} --wait --timeout 1s --force"),
     }
@@ -178,7 +178,7 @@ fn follow_advice(cluster: &mut Cluster) {
             }
             let step = command_in(message).or_else(|| {
                 let lacks_host =
-                    ["add a host", "add a peer", "add peers"].iter().any(|it| message.contains(it));
+                    ["add a host", "add a disk", "add disks"].iter().any(|it| message.contains(it));
                 let index =
                     lacks_host.then(|| cluster.add_daemon_on(new_hosts.next().unwrap(), &[]))?;
                 Some(format!("peer add {}", cluster.address(index)))
@@ -199,6 +199,6 @@ fn command_in(message: &str) -> Option<String> {
     let mut usable =
         quoted.filter(|line| !line.contains(char::is_uppercase) && !line.contains("--force"));
     let steps =
-        ["peer add", "peer promote", "member voters", "ring set-replication", "volume acknowledge"];
+        ["peer add", "peer promote", "member voters", "cluster set copies", "volume acknowledge"];
     usable.find(|line| steps.iter().any(|step| line.starts_with(step))).map(str::to_owned)
 }

@@ -23,7 +23,7 @@ fn lost_daemons_are_started_or_removed() {
     fs::rename(&metadata, &away).unwrap();
     let log = cluster.folder().join("empty.log");
     let empty = Process::start("torusd", &mut cluster.daemon_command(2), &log);
-    follow(cluster, "address-taken", "start it with the peer's data directory", |cluster, _| {
+    follow(cluster, "address-taken", "start it with the data directory", |cluster, _| {
         drop(empty);
         if metadata.exists() {
             fs::remove_dir_all(&metadata).unwrap();
@@ -101,7 +101,7 @@ fn a_store_that_opens_slowly_needs_no_help() {
     let blocks = cluster.data_dir(1).join(BLOCKS);
     let fault = inject(cluster, 1, Some(&blocks), "openat:delay_enter=600000000");
     let _init = cluster.ctl_begin(&["init", "--replication", "1"]);
-    follow(cluster, "peer-starting", "is opening its store", |_, _| drop(fault));
+    follow(cluster, "peer-starting", "is starting", |_, _| drop(fault));
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl Site {
     /// Starts the first daemon. If it ends, this does what it says, and starts it again.
     fn start(&mut self) {
         let Err(log) = self.try_start() else { return };
-        assert!(log.contains("authority.pem") && log.contains("from another peer"), "{log}");
+        assert!(log.contains("authority.pem") && log.contains("from another host"), "{log}");
         let [from, to] = [1, 0].map(|index| self.cluster.data_dir(index).join("authority.pem"));
         fs::copy(from, to).unwrap();
         self.try_start().unwrap();

@@ -50,14 +50,14 @@ fn a_first_and_a_third_daemon_are_started() {
     follow(cluster, "no-spare-voter", "add a third daemon", |cluster, message| {
         daemons.push(start_quoted(cluster, message, 2));
     });
-    wait_for_status(cluster, "3 voters, 1 may fail");
+    wait_for_status(cluster, "3 copies, 1 may fail");
 }
 
 #[test]
 fn a_majority_is_started_again() {
     let cluster = &mut start(&[1, 1, 1], 3);
-    wait_for_status(cluster, "3 voters, 1 may fail");
-    let words = "start peers until 2 of 3 voters are up";
+    wait_for_status(cluster, "3 copies, 1 may fail");
+    let words = "start hosts until 2 of the 3 disks with a vote are up";
     let start_in_turn = |cluster: &mut Cluster, [first, second]: [usize; 2]| {
         cluster.restart(first);
         cluster.wait_for_health(1);
@@ -78,7 +78,7 @@ fn a_majority_is_started_again() {
 #[test]
 fn disks_that_are_too_slow_for_an_election_are_relieved() {
     let cluster = &mut start(&[1, 1, 1], 3);
-    wait_for_status(cluster, "3 voters, 1 may fail");
+    wait_for_status(cluster, "3 copies, 1 may fail");
     let leader = cluster.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let faults = inject_each(cluster, others, "fdatasync,fsync:delay_enter=600000");
@@ -98,7 +98,7 @@ fn votes_are_spread() {
     let cluster = &mut start_with_one_voter(&[1, 1, 2, 3], 2);
     cluster.stop(3);
     cluster.torusctl("member voters 3").success();
-    let words = "once their peers are up";
+    let words = "once those are up";
     follow(cluster, "votes-on-one-host", words, |cluster, _| cluster.restart(3));
 }
 
@@ -108,7 +108,7 @@ fn an_interrupted_change_of_the_voters_is_finished() {
     let faults = inject_each(cluster, [1, 2], HANGING_SYNCS);
     let change = cluster.ctl_begin(&["member", "voters", "3"]);
     follow(cluster, "voters-changing", "wait a few seconds", |_, _| drop((change, faults)));
-    wait_for_status(cluster, "3 voters, 1 may fail");
+    wait_for_status(cluster, "3 copies, 1 may fail");
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn restored_metadata_finds_its_blocks_or_gives_them_up() {
     lose_the_metadata(cluster);
     cluster.restart(0);
     cluster.ctl(&["metadata", "restore", &file]).success();
-    follow(cluster, "blocks-not-found", "join all peers", |cluster, _| cluster.restart_all());
+    follow(cluster, "blocks-not-found", "join all disks", |cluster, _| cluster.restart_all());
     cluster.assert_filled("db", 16, "d");
     follow(cluster, "credentials-unconfirmed", "check them", |cluster, message| {
         let listed = cluster.torusctl(command(message, "credentials review")).success();

@@ -47,7 +47,7 @@ fn a_third_voter_decides_whose_metadata_is_right() {
     // A new leader compares the states.
     cluster.torusctl(&format!("member transfer-leader {}", cluster.address(follower))).success();
     cluster.torusctl(&format!("member transfer-leader {}", cluster.address(leader))).success();
-    follow(cluster, "metadata-differs", "start the voters that are down", |cluster, _| {
+    follow(cluster, "metadata-differs", "start the hosts that are down", |cluster, _| {
         cluster.restart(third);
     });
     crate::monitoring::wait_for_event(cluster, "metadata-differed");
@@ -76,5 +76,5 @@ fn a_link_that_is_too_narrow_for_the_metadata_is_mended() {
         cluster.ctl(&format!("volume create v{number} 1MiB{labels}")).success();
     }
     cluster.wire.spoil_link(cluster.client, Fault::Mbit(1));
-    follow(cluster, "metadata-silent", "check the network to the leader", |lab, _| lab.wire.mend());
+    follow(cluster, "metadata-silent", "check the network and the load", |lab, _| lab.wire.mend());
 }

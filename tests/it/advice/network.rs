@@ -85,7 +85,7 @@ fn a_client_says_which_peer_it_cannot_reach() {
     let (_server, mut disk) = cluster.serve(cluster.client);
     cluster.wire.spoil_path(cluster.client, 3, Fault::Cut);
     fill(&mut disk, 1);
-    follow(cluster, "path-down", "the clients of db cannot reach peer", |lab, message| {
+    follow(cluster, "path-down", "the clients of db cannot reach disk", |lab, message| {
         assert!(message.contains(&address(3)));
         lab.wire.mend();
     });
@@ -135,7 +135,7 @@ fn writes_skip_a_slow_disk_unless_they_are_to_wait() {
     assert!(!server.log().contains("continuing without them"), "{}", server.log());
     lab.ctl("cluster set slow-peers skip").success();
     write_until("continuing without them");
-    wait_for_text(&lab, "status", "get no timely answers from peer");
+    wait_for_text(&lab, "status", "get no timely answers from disk");
     drop(fault);
     lab.ctl("wait --healthy").success();
 }

@@ -13,10 +13,10 @@ fn a_ring_is_built_up() {
     cluster.add_daemon();
     follow_command(cluster, "peer-unused", "peer add");
 
-    cluster.torusctl("ring set-replication 2").success();
+    cluster.torusctl("cluster set copies 2").success();
     cluster.wait_until_healthy(BOUND);
     cluster.pause_worker("rebalance");
-    cluster.torusctl("ring set-replication 1").success();
+    cluster.torusctl("cluster set copies 1").success();
     let _drain = cluster.ctl_begin(&["peer", "drain", &cluster.address(1)]);
     let words = "keep it running";
     follow(cluster, "peer-draining", words, |cluster, _| cluster.resume_worker("rebalance"));
@@ -28,12 +28,12 @@ fn copies_are_fitted_to_the_peers_and_hosts() {
     cluster.add_daemon();
     cluster.torusctl("init --replication 2").success();
     cluster.fill("db", 1, "d");
-    follow_command(cluster, "too-few-peers", "ring set-replication");
+    follow_command(cluster, "too-few-peers", "cluster set copies");
 
     [1, 2].iter().for_each(|host| add_disk(cluster, *host, &[]));
-    cluster.torusctl("ring set-replication 3").success();
-    follow_command(cluster, "copies-share-host", "ring set-replication");
-    cluster.torusctl("ring set-replication 3").success();
+    cluster.torusctl("cluster set copies 3").success();
+    follow_command(cluster, "copies-share-host", "cluster set copies");
+    cluster.torusctl("cluster set copies 3").success();
     follow(cluster, "copies-share-host", "add a host", |cluster, _| add_disk(cluster, 3, &[]));
 }
 
@@ -43,7 +43,7 @@ fn a_third_host_gets_a_third_copy() {
     cluster.fill("db", 1, "d");
     assert_eq!(messages(&cluster.torusctl("--json health"), "third-copy-possible"), [""; 0]);
     add_disk(cluster, 3, &["--class", "ssd"]);
-    follow_command(cluster, "third-copy-possible", "ring set-replication");
+    follow_command(cluster, "third-copy-possible", "cluster set copies");
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn the_peers_that_a_volume_waits_for_are_started() {
     let cluster = &mut start_with_one_voter(&[1, 2, 3], 3);
     cluster.fill("db", 16, "d");
     [1, 2].iter().for_each(|index| cluster.stop(*index));
-    follow(cluster, "peers-lost", "start peer", |cluster, message| {
+    follow(cluster, "peers-lost", "start disk", |cluster, message| {
         start_named(cluster, message, &[1, 2]);
     });
 
@@ -29,7 +29,7 @@ fn the_peers_that_a_volume_waits_for_are_started() {
     cluster.run_worker("rebalance");
     let fuller = if cluster.used(1) > cluster.used(2) { 1 } else { 2 };
     cluster.stop(fuller);
-    follow(cluster, "volume-unavailable", "start peer", |cluster, message| {
+    follow(cluster, "volume-unavailable", "start disk", |cluster, message| {
         start_named(cluster, message, &[fuller]);
     });
     cluster.assert_filled("db", 16, "d");
@@ -40,7 +40,7 @@ fn a_ring_that_is_too_small_for_writes_gets_fewer_copies() {
     let cluster = &mut Cluster::bare("64MiB");
     cluster.add_daemon();
     cluster.torusctl("init --replication 3").success();
-    follow_command(cluster, "peers-lost", "ring set-replication");
+    follow_command(cluster, "peers-lost", "cluster set copies");
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn missing_copies_get_room() {
     add_disk_of(cluster, 2, "32MiB");
     follow(cluster, "blocks-on-one-host", words, |cluster, _| add_disk_of(cluster, 2, "128MiB"));
 
-    cluster.torusctl("ring set-replication 3").success();
+    cluster.torusctl("cluster set copies 3").success();
     add_disk_of(cluster, 3, "32MiB");
     follow(cluster, "copies-missing", words, |cluster, _| add_disk_of(cluster, 3, "128MiB"));
 }
@@ -77,7 +77,7 @@ fn an_unknown_state_leads_to_the_census() {
     let cluster = &mut start(&[1, 1], 2);
     cluster.fill("db", 1, "d");
     cluster.pause_worker("census");
-    cluster.torusctl("ring set-replication 1").success();
+    cluster.torusctl("cluster set copies 1").success();
     follow(cluster, "state-unknown", "see the worker census", |cluster, message| {
         assert_prints(cluster, command(message, "peer workers"), "paused");
         follow_command(cluster, "worker-paused", "peer workers");
@@ -170,9 +170,9 @@ fn copies_return_after_an_emergency() {
     cluster.fill("db", 2, "d");
     cluster.stop(1);
     cluster.torusctl("peer remove 127.0.0.2:all --force").success();
-    cluster.torusctl("ring set-replication 1").success();
+    cluster.torusctl("cluster set copies 1").success();
     add_disk(cluster, 3, &["--class", "ssd"]);
-    follow_command(cluster, "fewer-copies", "ring set-replication 2");
+    follow_command(cluster, "fewer-copies", "cluster set copies 2");
 }
 
 #[test]

@@ -12,7 +12,7 @@ fn wrong_commands_say_what_to_do() {
     back_up(&cluster);
     for (line, part) in [
         (&*nas.add(), "already has"),
-        (&format!("{}/missing", nas.add()), "must exist on every peer"),
+        (&format!("{}/missing", nas.add()), "must exist on every host"),
         (&format!("{} --name a/b", nas.add()), "letters"),
         ("backup store add /mnt/other", "file:///PATH"),
         ("backup create db --store other", "store list"),

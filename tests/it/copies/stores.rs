@@ -82,8 +82,8 @@ fn a_folder_that_only_one_peer_sees_is_refused() {
         // Only the process with this ID has that folder.
         let url = format!("file:///proc/self/task/{}/root{}", pids[index], nas.path().display());
         let added = cluster.ctl_line(&format!("backup store add {url}"));
-        assert_refused(&added, FAILURE, "every peer");
-        if added.stderr.contains(&format!("on peer {}", cluster.address(1 - index))) {
+        assert_refused(&added, FAILURE, "every host");
+        if added.stderr.contains(&format!("on disk {}", cluster.address(1 - index))) {
             Ok(())
         } else {
             Err(added)
@@ -103,7 +103,7 @@ fn a_store_that_is_not_mounted_or_hangs_is_a_problem_between_backups() {
     wait_for_text(
         &cluster,
         "status",
-        &format!("cannot open backup store nas; on peer {}", cluster.address(0)),
+        &format!("cannot open backup store nas; on disk {}", cluster.address(0)),
     );
     nas.set_mounted(true);
     cluster.wait_for_health(0);

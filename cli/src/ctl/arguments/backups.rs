@@ -224,7 +224,7 @@ fn label(text: &str) -> Result<String, &'static str> {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreCommand {
-    /// Add a new store, or one that has backups. All peers must mount a directory.
+    /// Add a new store, or one that has backups. All hosts must mount a directory.
     Add {
         #[command(flatten)]
         existing: IfNotExists,

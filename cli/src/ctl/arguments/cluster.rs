@@ -18,8 +18,8 @@ pub(crate) enum ClusterCommand {
     Get,
     /// Change a setting
     #[command(subcommand)]
-    Set(Setting),
-    /// Do not rebuild the blocks of absent peers, while hosts are stopped on purpose
+    Set(NewSetting),
+    /// Do not rebuild the blocks of absent disks, while hosts are stopped on purpose
     ///
     /// With --host it is the lock for reboots: it is refused while that host is needed, and the host counts as
     /// down until it ends.
@@ -35,7 +35,7 @@ pub(crate) enum ClusterCommand {
 #[derive(Debug, Args)]
 pub(crate) struct MaintenanceArguments {
     pub(crate) state: Switch,
-    /// Only for this host, or the host of this peer; its warnings are not sent either
+    /// Only for this host, or the host of this disk; its warnings are not sent either
     #[arg(long)]
     pub(crate) host: Option<PeerName>,
     /// How long the maintenance of the host lasts [default: 1h]
@@ -55,33 +55,46 @@ pub(crate) struct MaintenanceArguments {
 }
 
 #[derive(Debug, Subcommand)]
+pub(crate) enum NewSetting {
+    /// How many copies of its data each volume has, unless it has a number of its own
+    Copies {
+        #[arg(value_name = "COPIES")]
+        copies: u32,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
+    #[command(flatten)]
+    Other(Setting),
+}
+
+#[derive(Debug, Subcommand)]
 pub(crate) enum Setting {
     /// The name of the cluster in notifications and in 'torusctl status'
     Name {
         /// Up to 63 letters, digits, '.', '_' and '-'; '' removes the name
         name: String,
     },
-    /// How long a peer may be absent before its blocks are copied to others
+    /// How long a disk may be absent before its blocks are copied to others
     HealAfter {
         /// Such as 10m or 2h; 'off': only 'torusctl peer remove --force' copies them
         #[arg(value_name = "TIME")]
         time: HealAfter,
     },
-    /// How fast each peer copies blocks to others, after peers were added, removed or lost
+    /// How fast each disk copies blocks to others, after disks were added, removed or lost
     RebuildRate {
         /// Bytes a second, such as 50MiB; 'auto': as fast as possible without slowing down clients
         #[arg(value_name = "BYTES")]
         rate: RebuildRate,
     },
-    /// How fast each peer copies blocks even if that slows down clients
+    /// How fast each disk copies blocks even if that slows down clients
     MinRebuildRate {
         /// Bytes a second, such as 20MiB; 'auto': copies take a third of the time while clients are busy
         #[arg(value_name = "BYTES")]
         rate: RebuildRate,
     },
-    /// What writes do if a peer is slow, and no other can take its place
+    /// What writes do if a disk is slow, and no other can take its place
     SlowPeers { policy: SlowPolicy },
-    /// Whether changes of the ring correct its weights, so that unequal hosts fill evenly
+    /// Whether the shares of the disks are corrected when some come or go, so that unequal hosts fill evenly
     Balance { state: Switch },
     #[command(flatten)]
     OfNewVolumes(NewDefault),
@@ -91,7 +104,7 @@ pub(crate) enum Setting {
 pub(crate) enum SlowPolicy {
     /// Go on with the other copies, on at least two hosts
     Skip,
-    /// Keep all copies, at the speed of the slow peer
+    /// Keep all copies, at the speed of the slow disk
     Wait,
 }
 

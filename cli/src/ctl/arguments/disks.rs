@@ -83,7 +83,7 @@ pub(crate) struct NewHost {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DiskCommand {
-    /// List the disks of this host, with their services and peers, and its unused devices
+    /// List the disks of this host, with their services, and its unused devices
     #[command(alias = "ls")]
     List,
     /// Store blocks on another disk of this host
@@ -103,7 +103,7 @@ pub(crate) enum DiskCommand {
     /// A disk that works serves its blocks until the new one has them. A failed disk needs --force,
     /// and the new one takes over its port.
     Replace {
-        /// The data directory or the device of the old disk, or the ID or address of its peer
+        /// The data directory or the device of the old disk, or its ID or address
         #[arg(value_name = "OLD")]
         old: PathBuf,
         /// A blank device, or an empty directory on the new disk [default: the directory of the old one]
@@ -118,11 +118,11 @@ pub(crate) enum DiskCommand {
     },
     /// Remove a disk of this host for good
     ///
-    /// Moves its blocks to other peers, removes its peer from the cluster, and stops its service.
+    /// Moves its blocks to other disks, removes it from the cluster, and stops its service.
     /// Deletes nothing on the disk. Can be interrupted and repeated.
     #[command(alias = "rm")]
     Remove {
-        /// The data directory or the device of the disk, or the ID or address of its peer
+        /// The data directory or the device of the disk, or its ID or address
         #[arg(value_name = "DISK")]
         disk: PathBuf,
         #[command(flatten)]
@@ -140,7 +140,7 @@ pub(crate) struct NewDisk {
     /// The class of the disk, which volumes can choose [default: ssd or hdd, as the kernel says]
     #[arg(long, value_name = "CLASS")]
     pub(crate) class: Option<DiskClass>,
-    /// Accept a file system that the operating system or another peer uses too
+    /// Accept a file system that the operating system or another disk of the cluster uses too
     #[arg(long, requires = "size")]
     pub(crate) shared: bool,
     /// Erase a device that has partitions or a file system, after asking

@@ -40,8 +40,8 @@ pub(crate) enum NotifyCommand {
     /// Send a test message.
     Test {
         name: String,
-        /// The peer that sends it [default: the leader]
-        #[arg(long, value_name = "PEER")]
+        /// The ID or address of the daemon that sends it [default: the one that sends now]
+        #[arg(long, value_name = "DAEMON")]
         from: Option<PeerName>,
     },
     /// Remove a receiver.

@@ -16,7 +16,7 @@ pub(crate) enum TokenCommand {
         /// How long it is valid, like 30m or 2days
         #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
         ttl: Duration,
-        /// How many peers may join with it
+        /// How many daemons may join with it
         #[arg(long, value_name = "COUNT", default_value_t = 1)]
         uses: u32,
     },

@@ -85,11 +85,11 @@ pub(crate) enum CredentialsCommand {
         #[arg(long)]
         revoke: bool,
     },
-    /// Issue new admin credentials when all are lost or expired; run it on the host of a peer
+    /// Issue new admin credentials when all are lost or expired; run it on a host of the cluster
     ///
-    /// Run it with sudo: it needs the key of the cluster, from the data directory of the peer.
+    /// Run it with sudo: it needs the key of the cluster, from the data directory of a disk.
     Recover {
-        /// Data directory of the peer
+        /// Data directory of a disk
         #[arg(long, value_name = "DIR", default_value = "/var/lib/torus")]
         data_dir: PathBuf,
     },
@@ -97,7 +97,7 @@ pub(crate) enum CredentialsCommand {
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum AuthorityCommand {
-    /// Create a new key on all peers; credentials of the old one are still accepted
+    /// Create a new key on all hosts; credentials of the old one are still accepted
     Replace {
         /// Refuse the old key at once, because somebody may have it. All other users need new credentials.
         #[arg(long)]

@@ -121,8 +121,8 @@ pub(crate) enum VolumeCommand {
         #[arg(value_name = "VOLUME")]
         name: String,
     },
-    /// Let a volume open without the peer that it waits for, if its last writes may be missing on the others. These
-    /// writes are lost, even if they were flushed. The peer stays in the cluster.
+    /// Let a volume open without the disk that it waits for, if its last writes may be missing on the others. These
+    /// writes are lost, even if they were flushed. The disk stays in the cluster.
     CutLog {
         #[arg(value_name = "VOLUME")]
         name: String,

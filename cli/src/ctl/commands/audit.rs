@@ -28,7 +28,7 @@ impl Reader {
         if (after.is_some() || options.follow) && cluster.query(Queries::level).await?.0 < 5 {
             return Err(Failure::new(
                 Code::UpgradeNeeded,
-                "the options of 'audit' need a newer torusd: upgrade all peers",
+                "the options of 'audit' need a newer torusd: upgrade all hosts",
             ));
         }
         Ok(Self { after, since_ms: options.since.unwrap_or(0) })

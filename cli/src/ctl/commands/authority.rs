@@ -10,18 +10,18 @@ use crate::ctl::progress::Progress;
 use crate::report::Report;
 
 const REPLACED_NOW: &str = "\
-All peers have a new key, and your credentials are renewed. All other credentials are now invalid.
-To do: restart the peers one after another, which ends open connections, and create new credentials with
+All hosts have a new key, and your credentials are renewed. All other credentials are now invalid.
+To do: restart the daemons one after another, which ends open connections, and create new credentials with
 'torusctl client create'.
 ";
 
 const REPLACED: &str = "\
-All peers have a new key, and your credentials are renewed. Running programs renew theirs within a minute.
+All hosts have a new key, and your credentials are renewed. Running programs renew theirs within a minute.
 To do: 'torusctl authority finish' refuses everything that the old key has signed.
 ";
 
 const FINISHED: &str = "\
-The old key is not accepted any more. Connections that are open stay until the peers are restarted.
+The old key is not accepted any more. Connections that are open stay until the daemons are restarted.
 ";
 
 pub(super) async fn run(

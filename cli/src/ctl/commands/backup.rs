@@ -254,7 +254,7 @@ async fn restore(
     };
     let mut text: String = answer.backups.iter().map(line).collect();
     if !fill.wait && !answer.jobs.is_empty() {
-        text += "The peers copy the data in the background. The store is needed until 'torusctl \
+        text += "The cluster copies the data in the background. The store is needed until 'torusctl \
                  backup wait' returns.\n";
     }
     Ok(report(text, &answer))

@@ -13,8 +13,9 @@ use torus_client::size::Bytes;
 use torus_client::volumes::settings::{NewDefault, describe_defaults};
 use torus_metadata::{Force, Healing};
 
+use super::ring::change_copies;
 use crate::ctl::arguments::{
-    ClusterCommand, HealAfter, MaintenanceArguments, RebuildRate, Setting, Switch,
+    ClusterCommand, HealAfter, MaintenanceArguments, NewSetting, RebuildRate, Setting, Switch,
 };
 use crate::ctl::progress::Progress;
 use crate::report::{Report, cell};
@@ -22,7 +23,10 @@ use crate::report::{Report, cell};
 pub(super) async fn run(cluster: &Cluster, command: &ClusterCommand) -> Result<Report, Failure> {
     match command {
         ClusterCommand::Get => Ok(report(&Metadata::without_volumes(cluster).await?)),
-        ClusterCommand::Set(setting) => {
+        ClusterCommand::Set(NewSetting::Copies { copies, dry_run }) => {
+            dry_run.run(cluster, async |cluster| change_copies(cluster, *copies).await).await
+        }
+        ClusterCommand::Set(NewSetting::Other(setting)) => {
             let before = Metadata::without_volumes(cluster).await?;
             change(setting).apply(cluster, &before).await?;
             report_change(cluster, Some(&before), None).await
@@ -145,15 +149,15 @@ fn in_maintenance(Metadata { healing, maintenance, .. }: &Metadata) -> String {
 fn meaning(Metadata { healing, maintenance, .. }: &Metadata) -> &'static str {
     match healing {
         Healing { is_in_maintenance: true, .. } => {
-            "Blocks of absent peers stay where they are until 'torusctl cluster maintenance off'."
+            "Blocks of absent disks stay where they are until 'torusctl cluster maintenance off'."
         }
         Healing { after_ms: None, .. } => {
-            "Blocks of absent peers are copied to others only by 'torusctl peer remove --force'."
+            "Blocks of absent disks are copied to others only by 'torusctl peer remove --force'."
         }
         _ if !maintenance.is_empty() => {
             "Hosts in maintenance keep their blocks, and their warnings are not sent."
         }
-        _ => "Blocks of peers that are absent for longer than heal-after are copied to others.",
+        _ => "Blocks of disks that are absent for longer than heal-after are copied to others.",
     }
 }
 
@@ -167,6 +171,7 @@ fn report(metadata: &Metadata) -> Report {
         |rate: Option<u64>| rate.map_or("auto".to_owned(), |rate| format!("{}/s", Bytes(rate)));
     let lines = [
         ("name", cell(name.as_ref(), "-")),
+        ("copies", metadata.ring.replication.to_string()),
         ("heal-after", healing.after_ms.map_or("off".to_owned(), span)),
         ("rebuild-rate", rate(healing.rebuild_rate)),
         ("min-rebuild-rate", rate(healing.rebuild_rate_min)),
@@ -194,6 +199,7 @@ mod tests {
     fn settings_are_shown_with_their_effect() {
         expect![[r#"
             name              -
+            copies            2
             heal-after        10m
             rebuild-rate      auto
             min-rebuild-rate  auto
@@ -208,7 +214,7 @@ mod tests {
             home              none
             history           off
 
-            Blocks of peers that are absent for longer than heal-after are copied to others.
+            Blocks of disks that are absent for longer than heal-after are copied to others.
         "#]]
         .assert_eq(&report(&metadata(&[])).text);
         let off = Healing {

@@ -29,7 +29,7 @@ use torus_client::{Code, Failure};
 use self::access::Session;
 pub(super) use self::access::use_keys_in;
 use self::host::Host;
-use self::plan::{Plan, Target};
+use self::plan::{Draft, Target};
 use crate::ctl::arguments::DiskCommand;
 use crate::report::Report;
 use crate::system::cannot;
@@ -45,7 +45,8 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
             let _lock = lock()?;
             let target = Target::of(dir, new)?;
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
-            Plan::check(&host, Some(&session), target, new, None).await?.carry_out(&session).await
+            let draft = Draft::check(&host, Some(&session), target, new, None).await?;
+            draft.confirm(new)?.carry_out(&session).await
         }
         DiskCommand::Replace { old, dir, new, loss, dry_run } => {
             let _lock = lock()?;
@@ -59,15 +60,13 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
             let replaced = Some((old, *loss));
             let check = async |it: &Cluster| {
                 let session = session.with(it);
-                Plan::check(&host, Some(&session), target.clone(), new, replaced).await.map(drop)
+                Draft::check(&host, Some(&session), target.clone(), new, replaced).await.map(drop)
             };
             match dry_run.check(&session.cluster, check).await? {
                 Some(report) => Ok(report),
                 None => {
-                    Plan::check(&host, Some(&session), target, new, replaced)
-                        .await?
-                        .carry_out(&session)
-                        .await
+                    let draft = Draft::check(&host, Some(&session), target, new, replaced).await?;
+                    draft.confirm(new)?.carry_out(&session).await
                 }
             }
         }
@@ -75,7 +74,8 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
             let _lock = lock()?;
             let (host, session) = open(cluster, None).await?;
             let disk = host.find(disk)?;
-            let check = async |it: &Cluster| leave::check(&session.with(it), disk, *loss).await;
+            let disks = std::slice::from_ref(disk);
+            let check = async |it: &Cluster| leave::check(&session.with(it), disks, *loss).await;
             match dry_run.check(&session.cluster, check).await? {
                 Some(report) => Ok(report),
                 None => leave::remove(&host, &session, disk, *loss).await,
@@ -87,10 +87,17 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
 /// Reads the disks of this host, connects to their cluster, and finds their peers.
 async fn open(cluster: &Cluster, token_file: Option<&Path>) -> Result<(Host, Session), Failure> {
     let mut host = Host::read().await?;
-    let session = Session::open(&access::connect(cluster, &host, token_file).await?).await?;
+    let cluster = access::connect(cluster, &host, token_file).await?;
+    let session = enter(&cluster, &mut host).await?;
+    Ok((host, session))
+}
+
+/// Finds the peers of the disks in a cluster that this process has access to.
+async fn enter(cluster: &Cluster, host: &mut Host) -> Result<Session, Failure> {
+    let session = Session::open(cluster).await?;
     host.find_peers(&session.metadata)?;
     host.check_places()?;
-    Ok((host, session))
+    Ok(session)
 }
 
 /// Keeps two commands from choosing the same port or directory.

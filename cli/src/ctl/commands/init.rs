@@ -9,7 +9,7 @@ use torus_client::address::Address;
 use torus_client::advice::failed;
 use torus_client::cluster::{Cluster, STATUS_TIMEOUT, wait_for};
 use torus_client::metadata::Metadata;
-use torus_client::peers::rings::{change, copies, with_replication};
+use torus_client::peers::rings::{USUAL_COPIES, change, copies, with_replication};
 use torus_client::peers::startup::gather;
 use torus_client::records::cluster::{self, ClusterResult, CreatedRecord};
 use torus_client::status::problems::{no_spare_voter, of_placement};
@@ -21,9 +21,7 @@ use torus_metadata::{Domains, Error, Group, InitOptions, Queries, Ring, RingKind
 use crate::ctl::arguments::InitArguments;
 use crate::report::Report;
 
-/// The default number of copies.
-const COPIES: u32 = 3;
-/// The default with fewer peers than that, or with two hosts.
+/// The default number of copies with fewer than three peers, or with two hosts.
 const FEWER_COPIES: u32 = 2;
 /// How long `--unattended` waits for a daemon. A large store takes a while to create.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(600);
@@ -31,9 +29,9 @@ const DAEMON_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<Report, Failure> {
     let asked = copies_wanted(arguments.replication, Some(&arguments.block_spec))?;
     let options = InitOptions {
-        block_size: checks::cluster(arguments.block_size, asked.unwrap_or(COPIES))?,
+        block_size: checks::cluster(arguments.block_size, asked.unwrap_or(USUAL_COPIES))?,
         block_spec: arguments.block_spec.clone(),
-        replication: asked.unwrap_or(COPIES),
+        replication: asked.unwrap_or(USUAL_COPIES),
         ring: if arguments.no_ring { RingKind::Empty } else { RingKind::Ketama },
         voters_max: arguments.voters,
     };
@@ -54,19 +52,19 @@ pub(super) async fn run(cluster: &Cluster, arguments: &InitArguments) -> Result<
     let record = cluster::created(&options, created.cluster, created.peers.into());
     if arguments.no_ring {
         let text =
-            format!("Created cluster {} of {}.\n", created.cluster, count(created.peers, "peer"));
+            format!("Created cluster {} of {}.\n", created.cluster, count(created.peers, "disk"));
         return Ok(Report::new(text, record).with_next_step("torusctl peer add --all-peers"));
     }
     let (ring, mut warnings) = add_peers(cluster, asked).await.map_err(|failure| {
         let step =
-            format!("cluster {} is created, but its peers are not added yet", created.cluster);
+            format!("cluster {} is created, but its disks are not added yet", created.cluster);
         failure.context(step).with_hint("continue with 'torusctl peer add --all-peers'")
     })?;
     warnings.extend(torus_client::peers::network::warnings(cluster).await);
     let mut text = format!(
         "Created cluster {} of {}, with {} of each block.\n",
         created.cluster,
-        count(ring.members.len(), "peer"),
+        count(ring.members.len(), "disk"),
         count(copies(&ring), "copy"),
     );
     text.extend(warnings.iter().map(|warning| format!("Warning: {warning}\n")));
@@ -99,10 +97,10 @@ async fn is_initialised(cluster: &Cluster) -> Result<bool, Failure> {
 /// Adds the peers that are running to the ring. Without `asked`, the number of copies depends on how many
 /// there are.
 async fn add_peers(cluster: &Cluster, asked: Option<u32>) -> Result<(Ring, Vec<String>), Failure> {
-    let gathered = gather(cluster, asked.unwrap_or(COPIES)).await?;
+    let gathered = gather(cluster, asked.unwrap_or(USUAL_COPIES)).await?;
     let ring = cluster.change_ring(|ring| change(ring, &gathered.up, &[])).await?;
     let has_two_hosts = Domains::of(&ring).hosts(&ring.present()) == 2;
-    let default = if ring.members.len() < 3 || has_two_hosts { FEWER_COPIES } else { COPIES };
+    let default = if ring.members.len() < 3 || has_two_hosts { FEWER_COPIES } else { USUAL_COPIES };
     let ring = cluster.change_ring(|ring| with_replication(ring, asked.unwrap_or(default))).await?;
     let mut warnings = warnings(&ring, &gathered.metadata.group);
     let metadata = Metadata { ring: ring.clone(), ..gathered.metadata };
@@ -115,21 +113,21 @@ fn warnings(ring: &Ring, group: &Group) -> Vec<String> {
     let mut warnings = Vec::new();
     let (members, wanted) = (ring.members.len() as u64, u64::from(ring.replication));
     if members < wanted {
-        let peers = count(members, "peer");
+        let peers = count(members, "disk");
         let effect = match members {
             _ if members < wanted.div_ceil(2) => format!("{peers} cannot store any volume"),
-            1 => "1 peer holds the only copy of all data".to_owned(),
+            1 => "1 disk holds the only copy of all data".to_owned(),
             _ => format!("{peers} can hold only {members}"),
         };
         warnings.push(format!(
-            "{wanted} copies need {wanted} peers, and {effect}: add peers with 'torusctl peer add'"
+            "{wanted} copies need {wanted} disks, and {effect}: add disks with 'torusctl peer add'"
         ));
     }
     let daemons = group.members.iter().map(|member| (&*member.address, member.votes));
     warnings.extend(no_spare_voter(daemons));
     if group.members.iter().any(|member| is_loopback(&member.address)) {
         let effect = "so the cluster works on this host only";
-        warnings.push(format!("the peers have loopback addresses, {effect}"));
+        warnings.push(format!("the daemons have loopback addresses, {effect}"));
     }
     warnings
 }
@@ -153,15 +151,15 @@ mod tests {
         let found = [(&[1][..], 2), (&[1, 2], 2), (&[1, 2, 3], 3), (&[1, 2], 3), (&[1], 3)];
         let found = found.map(|(peers, replication)| warnings(peers, replication));
         expect![[r#"
-            2 copies need 2 peers, and 1 peer holds the only copy of all data: add peers with 'torusctl peer add'
+            2 copies need 2 disks, and 1 disk holds the only copy of all data: add disks with 'torusctl peer add'
             ---
             with two daemons, no volume can be opened while one of them is down: add a third daemon; if it is only to vote, start it with 'torusd --no-storage --join 127.0.0.1:40001 --token TOKEN'
             ---
 
             ---
-            3 copies need 3 peers, and 2 peers can hold only 2: add peers with 'torusctl peer add'
+            3 copies need 3 disks, and 2 disks can hold only 2: add disks with 'torusctl peer add'
             with two daemons, no volume can be opened while one of them is down: add a third daemon; if it is only to vote, start it with 'torusd --no-storage --join 127.0.0.1:40001 --token TOKEN'
             ---
-            3 copies need 3 peers, and 1 peer cannot store any volume: add peers with 'torusctl peer add'"#]].assert_eq(&found.join("\n---\n"));
+            3 copies need 3 disks, and 1 disk cannot store any volume: add disks with 'torusctl peer add'"#]].assert_eq(&found.join("\n---\n"));
     }
 }

@@ -100,7 +100,7 @@ async fn forget_lost(cluster: &Cluster) -> Result<Report, Failure> {
     let lost = !cluster.query(Queries::volumes).await?.lost.is_empty();
     let text = if lost {
         cluster.execute(Command::ForgetLostVolumes).await?;
-        "The peers delete the blocks of volumes that only a former generation knew.\n"
+        "The cluster deletes the blocks of volumes that only a former generation knew.\n"
     } else {
         "No volumes are lost: there is nothing to forget.\n"
     };

@@ -27,7 +27,7 @@ pub(super) async fn run(cluster: &Cluster, command: &NotifyCommand) -> Result<Re
         NotifyCommand::Test { name, from } => {
             let sender = notify::test(cluster, name, from.as_ref()).await?;
             Ok(Report::new(
-                format!("The peer at {sender} has sent a test message to {name}.\n"),
+                format!("The daemon at {sender} has sent a test message to {name}.\n"),
                 NotifyResult::Done { name },
             ))
         }

@@ -98,7 +98,7 @@ async fn promote(
     let id = metadata.member(peer)?;
     let other = instead_of.map(|other| metadata.member(other)).transpose()?;
     add::promote(cluster, id, other).await?;
-    let report = Report::new(format!("Peer {id} has a vote.\n"), PeerResult::Promoted { id: id.0 });
+    let report = Report::new(format!("Disk {id} has a vote.\n"), PeerResult::Promoted { id: id.0 });
     Ok(match instead_of {
         Some(other) => report.with_undo(format!("peer promote {other} --instead-of {peer}")),
         None => report,
@@ -109,8 +109,8 @@ async fn promote(
 async fn clear_faults(cluster: &Cluster, peer: &PeerName) -> Result<Report, Failure> {
     let cleared = faults::clear(cluster, peer).await?;
     let text = match cleared.is_empty() {
-        true => format!("Peer {peer} has no faults.\n"),
-        false => format!("Cleared the faults of peer {}.\n", names(cleared.clone())),
+        true => format!("Disk {peer} has no faults.\n"),
+        false => format!("Cleared the faults of disk {}.\n", names(cleared.clone())),
     };
     let result = PeerResult::Cleared { cleared: cleared.iter().filter_map(|it| it.uuid).collect() };
     Ok(Report::new(text, result).with_changed(!cleared.is_empty()))
@@ -131,12 +131,12 @@ async fn set_log_filter(
     for daemon in &daemons {
         let set = cluster.admin.at(daemon.address.clone()).set_log_filter(sent.clone()).await;
         set.map_err(|error| {
-            Failure::from(error).context(format!("peer {daemon} keeps its log filter"))
+            Failure::from(error).context(format!("disk {daemon} keeps its log filter"))
         })?;
     }
     let ids: Vec<_> = daemons.iter().map(|daemon| daemon.id).collect();
     Ok(Report::new(
-        format!("Peer {} logs with the filter {filter}.\n", names(daemons)),
+        format!("Disk {} logs with the filter {filter}.\n", names(daemons)),
         PeerResult::LogFilter { id: ids.first().copied().flatten(), ids: &ids, filter },
     ))
 }

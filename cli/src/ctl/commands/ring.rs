@@ -37,16 +37,16 @@ pub(super) async fn run(cluster: &Cluster, command: &RingCommand) -> Result<Repo
     }
 }
 
-async fn change_copies(cluster: &Cluster, copies: u32) -> Result<Report, Failure> {
+pub(super) async fn change_copies(cluster: &Cluster, copies: u32) -> Result<Report, Failure> {
     checks::replication(copies)?;
     let former = cluster.ring().await?.replication;
     let (ring, shortage) = set_replication(cluster, copies).await?;
     let report = Report::new(format!("{}\n", summary(&ring)), records::ring(&ring));
-    let report = report.with_warnings_in_text(shortage);
+    let report = report.with_warnings_in_text(shortage).with_changed(former != copies);
     Ok(if former == copies {
         report
     } else {
-        report.with_undo(format!("ring set-replication {former}"))
+        report.with_undo(format!("cluster set copies {former}"))
     })
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn status(cluster: &Cluster) -> Result<Report, Failure> {
     });
     let peers = peers.iter().map(|(daemon, it)| scrub_round(daemon, it)).collect();
     Ok(Report::new(
-        table(&["PEER", "LAST END", "NEXT END IN"], rows),
+        table(&["DISK", "LAST END", "NEXT END IN"], rows),
         PeerResult::ScrubRounds { peers },
     ))
 }
@@ -51,7 +51,7 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
     text.push_str(&match (*damaged, lost.len()) {
         (0, 0) => "all are intact.\n".to_owned(),
         (0, lost) => format!(
-            "all are intact, but no peer that is up has a copy of {}:\n",
+            "all are intact, but no disk that is up has a copy of {}:\n",
             count(lost, "block")
         ),
         (_, 0) if left + garbage == 0 => {
@@ -59,7 +59,7 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
         }
         (_, 0) => format!("{} had been damaged. No data is lost.\n", copies(*damaged)),
         (_, lost) => format!(
-            "{} had been damaged. No peer that is up has an intact copy of {}:\n",
+            "{} had been damaged. No disk that is up has an intact copy of {}:\n",
             copies(*damaged),
             count(lost as u64, "block")
         ),
@@ -76,7 +76,7 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
     }
     if !lost.is_empty() {
         text.push_str("Parts of a damaged block may be sound: 'torusctl volume info VOLUME' lists the lost bytes.\n\
-             To do: start peers that are down, or run 'torusctl volume repair VOLUME'\n");
+             To do: start disks that are down, or run 'torusctl volume repair VOLUME'\n");
     }
     if *garbage > 0 {
         text.push_str(&format!(
@@ -88,12 +88,12 @@ fn report(metadata: &Metadata, outcome: &Outcome) -> Report {
         let known = metadata.peers.iter().find(|known| known.id == *peer);
         let name = known.map_or_else(|| peer.to_string(), |peer| Daemon::from(peer).to_string());
         text.push_str(&format!(
-            "Peer {name} cannot repair {}, though others have the data: check its disk and its log\n",
+            "Disk {name} cannot repair {}, though others have the data: check the device and its log\n",
             copies(*number)
         ));
     }
     text.extend(
-        silent.iter().map(|peer| format!("Not verified, as it does not answer: peer {peer}\n")),
+        silent.iter().map(|peer| format!("Not verified, as it does not answer: disk {peer}\n")),
     );
     let json = PeerResult::Scrubbed {
         verified_copies: *verified,
@@ -155,17 +155,17 @@ mod tests {
             "Verified 900 copies: 1 copy had been damaged, and all are repaired.\n"
         );
         expect![[r#"
-            Verified 900 copies: 5 copies had been damaged. No peer that is up has an intact copy of 2 blocks:
+            Verified 900 copies: 5 copies had been damaged. No disk that is up has an intact copy of 2 blocks:
             - volume disk, 508 KiB from byte 8192 on: br 1 : 3 : 7
             - volume number 9: br 9 : 3 : 7
             Parts of a damaged block may be sound: 'torusctl volume info VOLUME' lists the lost bytes.
-            To do: start peers that are down, or run 'torusctl volume repair VOLUME'
+            To do: start disks that are down, or run 'torusctl volume repair VOLUME'
         "#]].assert_eq(&text(5, &[block(1), block(9)]));
         let failing = report(5, &[], &[(peer, 3)]);
         assert_eq!(failing.exit_code, 1);
         expect![[r#"
             Verified 900 copies: 5 copies had been damaged. No data is lost.
-            Peer 1 (127.0.0.1:40001) cannot repair 3 copies, though others have the data: check its disk and its log
+            Disk 1 (127.0.0.1:40001) cannot repair 3 copies, though others have the data: check the device and its log
         "#]].assert_eq(&failing.text);
     }
 }

@@ -225,7 +225,7 @@ fn describe(space: Space) -> &'static str {
         Space::NoneUsed => "It had no blocks of its own.",
         Space::Freed => "Its own blocks were freed.",
         Space::FreedSoon => "Its own blocks are freed within a minute.",
-        Space::FreedLater => "Its space is freed later, when all peers answer.",
+        Space::FreedLater => "Its space is freed later, when all disks answer.",
         Space::InTrash => "Its deleted volume is in the trash now.",
     }
 }

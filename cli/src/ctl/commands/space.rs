@@ -15,7 +15,7 @@ pub(super) async fn run(cluster: &Cluster, arguments: &SpaceArguments) -> Result
     row.extend([space.usable, space.used, space.free].map(|bytes| Bytes(bytes).to_string()));
     let mut text = table(&[">COPIES", "CLASS", ">USABLE", ">USED", ">FREE"], [row]);
     if space.silent_peers > 0 {
-        let peers = count(space.silent_peers, "peer");
+        let peers = count(space.silent_peers, "disk");
         text += &format!("{peers} did not answer at once, so the figures are estimates.\n");
     }
     Ok(Report::new(text, space))

@@ -58,8 +58,12 @@ fn report(overview: &Overview) -> Report {
     let quorum = overview.quorum();
     if let Some(store) = &overview.store {
         let hosts = Hosts::of(&store.metadata);
+        // Then the advice is to start the disks that have a vote.
+        let has_votes = !overview.group.has_quorum();
         if overview.is_old {
-            text.push_str("(the last state known to one peer; not confirmed by a majority)\n");
+            text.push_str(
+                "(the last state that one host knows; too few others are up to confirm it)\n",
+            );
         }
         text.extend(store.metadata.name.iter().map(|name| format!("Cluster   {name}\n")));
         text.push_str(&format!(
@@ -69,7 +73,7 @@ fn report(overview: &Overview) -> Report {
             protection(store),
             layouts(store),
             tables::peers::classes(&store.peers),
-            tables::peers::list(&store.peers, Columns::Overview)
+            tables::peers::list(&store.peers, Columns::Overview { has_votes })
         ));
         text.push_str(&tables::backups::summary(&store.backups));
     } else {
@@ -119,18 +123,18 @@ fn capacity(store: &Store) -> String {
     };
     format!(
         "Capacity  {}, {} used\n\
-         Usable    {} with {} of each block, {} provisioned\n\
+         Usable    {} with {} of each block\n\
          Free      {}\n\
-         Volumes   {}, {} in use\n\
+         Volumes   {}, {} in use, {} in size\n\
          {history}Copies    {}\n",
         Bytes(size),
         share(used, size),
         Bytes(store.usable()),
         count(copies(&store.metadata.ring), "copy"),
-        Bytes(store.provisioned()),
         store.peers.free.line(),
         store.metadata.volumes.len(),
         store.in_use(),
+        Bytes(store.provisioned()),
         store.copies_line(),
     )
 }

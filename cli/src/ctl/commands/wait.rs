@@ -92,7 +92,7 @@ fn counts(overview: &Overview, revision: u64) -> Result<Counts, String> {
         match row.work.as_ref().map(|work| work.counted_revision) {
             Some(Some(counted)) if counted < revision => {
                 return Err(format!(
-                    "peer {} has not counted its copies since the last change",
+                    "disk {} has not counted its copies since the last change",
                     row.daemon
                 ));
             }

@@ -86,7 +86,7 @@ pub(crate) fn jobs(backups: &BackupStatus) -> String {
             peers(job).to_string(),
         ]
     };
-    table(&["JOB", "VOLUMES", ">COPIED", ">PEERS"], backups.jobs.iter().map(row))
+    table(&["JOB", "VOLUMES", ">COPIED", ">DAEMONS"], backups.jobs.iter().map(row))
 }
 
 /// For `torusctl status`: the last backups, the oldest first.

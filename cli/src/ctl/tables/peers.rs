@@ -13,8 +13,8 @@ use crate::report::{Tone, cell, table};
 pub(crate) enum Columns {
     /// A line for each peer, with its disk.
     WithDisks,
-    /// Hosts with several peers get a line of their own.
-    Overview,
+    /// Hosts with several peers get a line of their own. Blocks to move are shown only if there are some.
+    Overview { has_votes: bool },
 }
 
 /// The table, without columns that are empty.
@@ -25,27 +25,32 @@ pub(crate) fn list(peers: &Peers, columns: Columns) -> String {
         || known.len() > 1
         || (columns == Columns::WithDisks && !known.is_empty());
     let has_disks = peers.peers.iter().any(|row| row.disk().is_some());
-    let mut heading = vec![">ID", "ADDRESS", "STATE", "?VOTE"];
-    heading.extend(has_zones.then_some("?ZONE"));
-    heading.extend([">SIZE", ">USED", "?>TO MOVE", "?VERSION"]);
-    heading.extend(has_classes.then_some("?CLASS"));
-    heading.extend(has_disks.then_some("?DISK"));
+    let is_overview = columns != Columns::WithDisks;
+    let headings = [
+        (">ID", true),
+        ("ADDRESS", true),
+        ("STATE", true),
+        ("?VOTE", columns != Columns::Overview { has_votes: false }),
+        ("?ZONE", has_zones),
+        (">SIZE", true),
+        (">USED", true),
+        ("?>TO MOVE", !is_overview || peers.blocks_to_move > 0),
+        ("?VERSION", true),
+        ("?CLASS", has_classes),
+        ("?DEVICE", has_disks),
+    ];
     let hosts = peers.by_host();
-    let has_sums = columns == Columns::Overview && (2..peers.peers.len()).contains(&hosts.len());
+    let has_sums = is_overview && (2..peers.peers.len()).contains(&hosts.len());
     let mut rows = Vec::new();
     for host in &hosts {
-        rows.extend(has_sums.then(|| sums(host, has_zones)));
-        for row in host {
-            let mut cells = cells(row, has_zones);
-            if has_sums {
-                cells[1].insert_str(0, "  ");
-            }
-            cells.extend(has_classes.then(|| cell(row.class.as_ref(), "-")));
-            cells.extend(has_disks.then(|| cell(row.disk(), "?")));
-            rows.push(cells);
-        }
+        rows.extend(has_sums.then(|| sums(host)));
+        rows.extend(host.iter().map(|row| cells(row, if has_sums { "  " } else { "" })));
     }
-    table(&heading, rows)
+    let shown = |cells: Vec<String>| {
+        cells.into_iter().zip(headings).filter(|(_, it)| it.1).map(|(cell, _)| cell).collect()
+    };
+    let heading = Vec::from_iter(headings.iter().filter(|it| it.1).map(|it| it.0));
+    table(&heading, rows.into_iter().map(shown))
 }
 
 /// The table of the classes and an empty line, if they matter.
@@ -69,19 +74,20 @@ pub(crate) fn classes(peers: &Peers) -> String {
             volumes,
         ]
     };
-    let heading = ["CLASS", ">PEERS", ">HOSTS", ">SIZE", ">USED", ">USABLE", ">FREE", ">VOLUMES"];
+    let heading = ["CLASS", ">DISKS", ">HOSTS", ">SIZE", ">USED", ">USABLE", ">FREE", ">VOLUMES"];
     table(&heading, peers.classes.iter().map(row)) + "\n"
 }
 
-fn cells(row: &Row, has_zones: bool) -> Vec<String> {
+/// Those of all columns.
+fn cells(row: &Row, indent: &str) -> Vec<String> {
     let Daemon { id, address, uuid } = &row.daemon;
     let mut cells = vec![
         cell(*id, "-"),
-        address.clone().unwrap_or_else(|| cell(*uuid, "")),
+        format!("{indent}{}", address.clone().unwrap_or_else(|| cell(*uuid, ""))),
         Tone::from(&row.state).paint(row.state_text()),
         cell(row.vote, "-"),
+        row.zone.clone(),
     ];
-    cells.extend(has_zones.then(|| row.zone.clone()));
     if row.stores_blocks() {
         let used = row.used.zip(row.size).map(|(used, size)| share(used, size));
         cells.extend([cell(row.size.map(Bytes), "?"), cell(used, "?")]);
@@ -90,15 +96,16 @@ fn cells(row: &Row, has_zones: bool) -> Vec<String> {
         cells.extend(["-"; 3].map(str::to_owned));
     }
     cells.push(cell(row.version.as_ref(), "?"));
+    cells.extend([cell(row.class.as_ref(), "-"), cell(row.disk(), "?")]);
     cells
 }
 
 /// The line of a host.
-fn sums(host: &[&Row], has_zones: bool) -> Vec<String> {
+fn sums(host: &[&Row]) -> Vec<String> {
     let up = host.iter().filter(|row| row.is_up()).count();
     let mut cells =
         vec![String::new(), cell(host[0].host.as_ref(), "?"), format!("{up}/{} up", host.len())];
-    cells.resize(4 + usize::from(has_zones), String::new());
+    cells.resize(5, String::new());
     let storing = || host.iter().filter(|row| row.member);
     let size: u64 = storing().filter_map(|row| row.size).sum();
     let used: Option<u64> = storing().map(|row| row.used).sum();

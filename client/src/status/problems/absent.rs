@@ -18,10 +18,10 @@ static OF_HOSTS: [State; 4] = [State::Unresolved, State::Down, State::Silent, St
 /// The time that a reboot may take. Only then is the removal of a peer advised.
 const REBOOT_MS: u64 = 600_000;
 
-const HAS_DAMAGED_METADATA: &str = "has damaged metadata, and gets it again when a majority of the voters runs \
-    without it: start them; if they are lost, see 'torusctl recover --help'";
+const HAS_DAMAGED_METADATA: &str = "has damaged metadata, and gets it again when most other disks with a vote \
+    are up: start them; if they are lost, see 'torusctl recover --help'";
 const HAS_OLDER_METADATA: &str = "has older metadata than before, as if its disk was restored, and counts as \
-    down until all other voters are up: start them, or remove those that are lost";
+    down until all other disks with a vote are up: start them, or remove those that are lost";
 
 /// A daemon and how it is.
 struct Seen<'a> {
@@ -88,7 +88,7 @@ fn of_all(
                 let peers = handles(together.iter().map(|it| &it.daemon));
                 let has_left = together.iter().all(|it| it.has_left);
                 let handle: Vec<_> = machine.iter().map(|host| format!("{host}:all")).collect();
-                let name = format!("{} (peers {peers})", hosts::name(&machine));
+                let name = format!("{} (disks {peers})", hosts::name(&machine));
                 (name, handle.join(" "), state, has_left)
             }
             None => (name_of(seen), handle_of(store, &seen.daemon), seen.state, seen.has_left),
@@ -170,7 +170,7 @@ fn of_outsider(metadata: &Metadata, name: &str, seen: &Seen<'_>) -> Option<Probl
     let runs = matches!(seen.state, State::Up | State::Isolated | State::Starting);
     (runs && !is_member && metadata.is_in_ring(daemon.peer()?)).then(|| {
         ProblemCode::PeerDown.problem(format!(
-            "{name} has left the Raft group, so it moves no blocks, and stops working at its next \
+            "{name} no longer follows the metadata, so it moves no blocks, and stops working at its next \
              start: run 'torusctl peer add {address}'"
         ))
     })
@@ -188,8 +188,8 @@ fn needs_absent_peers(store: &Store, verdicts: &[(&Volume, VolumeHealth)]) -> bo
 /// With its disk, if that has to be checked.
 fn name_of(seen: &Seen<'_>) -> String {
     match seen.disk.as_ref().filter(|_| matches!(seen.state, State::Failed | State::Slow)) {
-        Some(disk) => format!("peer {} with {disk}", seen.daemon),
-        None => format!("peer {}", seen.daemon),
+        Some(disk) => format!("disk {} at {disk}", seen.daemon),
+        None => format!("disk {}", seen.daemon),
     }
 }
 
@@ -223,20 +223,20 @@ fn of_absent(
         State::Up => return None,
         State::Down => (
             PeerDown,
-            format!("{name} is down: start it, or check its disk and its network{remove}"),
+            format!("{name} is down: start it, or check its hardware and its network{remove}"),
         ),
         State::Unresolved => (
             PeerDown,
             format!(
-                "the name of {name} does not resolve: check DNS or /etc/hosts; the peer may be \
-                 running"
+                "the name of {name} does not resolve: check DNS or /etc/hosts; its daemon may \
+                 be running"
             ),
         ),
         State::Failed => (
             StoreFailed,
             format!(
-                "the store of {name} failed, so the peer counts as down: check its disk and its \
-                 log, then restart its daemon unless it recovers{remove}"
+                "{name} has failed, and counts as down: check the device and the log of its \
+                 daemon, and restart the daemon unless it recovers{remove}"
             ),
         ),
         State::Unreachable => (
@@ -251,20 +251,20 @@ fn of_absent(
             format!(
                 "{name} does not answer this host, but the cluster heard from it just now: try \
                  again in a few seconds; if this persists, check the network between this host \
-                 and the peer"
+                 and that one"
             ),
         ),
         State::Isolated => (
             PeerDown,
             format!(
-                "{name} answers, but cannot reach the metadata, so the other peers treat it as \
-                 down: see its log, and check the network between it and the other peers"
+                "{name} answers, but cannot reach the metadata, so it counts as down: see its \
+                 log, and check the network between it and the other hosts"
             ),
         ),
         State::Slow => {
-            (PeerDown, format!("{name} answers too slowly: check its disk and its network"))
+            (PeerDown, format!("{name} answers too slowly: check its hardware and its network"))
         }
-        State::Starting => (PeerStarting, format!("{name} is opening its store")),
+        State::Starting => (PeerStarting, format!("{name} is starting")),
         State::Missing => (PeerDown, format!("{name} is not known: start it{remove}")),
         State::OtherCluster => (
             AddressTaken,
@@ -274,7 +274,7 @@ fn of_absent(
         ),
         State::OtherMember | State::OtherPeer => (
             AddressTaken,
-            format!("another peer has the address of {name}: give each its own address{remove}"),
+            format!("another daemon has the address of {name}: give each its own address{remove}"),
         ),
         State::NoMember => (AddressTaken, without_metadata(may_remove, name, daemon)),
         State::Damaged => (PeerDown, format!("{name} {HAS_DAMAGED_METADATA}")),
@@ -287,8 +287,8 @@ fn of_absent(
 /// The daemon does not say whether it has the peer's blocks.
 fn without_metadata(may_remove: bool, name: &str, daemon: &Daemon) -> String {
     let message = format!(
-        "the daemon at the address of {name} has no metadata: start it with the peer's data \
-         directory; if only 'metadata' is missing there, restart it with --join"
+        "the daemon at the address of {name} has no metadata: start it with the data \
+         directory of that disk; if only 'metadata' is missing there, restart it with --join"
     );
     if !may_remove {
         return message;
@@ -319,19 +319,19 @@ fn outlook(metadata: &Metadata, daemon: &Daemon) -> Option<String> {
     let of_all =
         obstacle_of(deciding_layouts(&metadata.ring, presence, stuck.clone(), metadata.level));
     let outlook = match of_all {
-        _ if member.is_away => "its blocks are stored on other peers until it returns".to_owned(),
+        _ if member.is_away => "its blocks are stored on other disks until it returns".to_owned(),
         None if ms < after_ms => {
-            format!("otherwise its blocks are copied to other peers in {}", span(after_ms - ms))
+            format!("otherwise its blocks are copied to other disks in {}", span(after_ms - ms))
         }
-        None => "its blocks are being copied to other peers".to_owned(),
+        None => "its blocks are being copied to other disks".to_owned(),
         Some(Obstacle::ManyAbsent { absent, members }) => format!(
-            "its blocks are not copied to others, because {absent} of {members} peers are absent"
+            "its blocks are not copied to others, because {absent} of {members} disks are absent"
         ),
         Some(Obstacle::TooFewInClass { left, needed }) => format!(
-            "its blocks cannot be copied, because its class has {left} peers, hosts or zones left for {needed} copies"
+            "its blocks cannot be copied, because its class has {left} disks, hosts or zones left for {needed} copies"
         ),
         Some(Obstacle::TooFewPlaces { left, needed }) => format!(
-            "its blocks cannot be copied, because {needed} copies need as many peers, hosts or zones, and {left} \
+            "its blocks cannot be copied, because {needed} copies need as many disks, hosts or zones, and {left} \
              {} left",
             if left == 1 { "is" } else { "are" }
         ),

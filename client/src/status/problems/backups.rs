@@ -32,7 +32,7 @@ pub fn of_backups(backups: &BackupStatus) -> Vec<Problem> {
         }));
     }
     for Row { key: name, value: store, .. } in &backups.stores {
-        let peers = count(store.failures().count(), "peer");
+        let peers = count(store.failures().count(), "daemon");
         problems.extend(store.failures().next().map(|first| {
             ProblemCode::StoreUnreachable
                 .problem(format!(

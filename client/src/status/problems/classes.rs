@@ -54,7 +54,7 @@ fn of_cold_class(store: &Store, class: &DiskClass) -> Option<Problem> {
     let full: Vec<_> = members.filter(|row| row.is_nearly_full()).map(|row| &row.daemon).collect();
     (!full.is_empty()).then(|| {
         ProblemCode::ClassFull.problem(format!(
-        "the class {class} has no room for cold data on peer {}, so old data stays on the faster \
+        "the class {class} has no room for cold data on disk {}, so old data stays on the faster \
          disks: add a disk of that class",
         handles(full)
     ))
@@ -144,14 +144,14 @@ mod tests {
             "a:ssd* b:ssd* c:hdd* d:hdd e:hdd",
             ["ssd", "hdd"],
             expect![[r#"
-            ClassTooSmall: the class ssd has 2 peers on 2 hosts, too few for 3 copies (db): add a disk of that class, or choose another with 'torusctl volume set VOLUME --class CLASS' or --cold-class
+            ClassTooSmall: the class ssd has 2 disks on 2 hosts, too few for 3 copies (db): add a disk of that class, or choose another with 'torusctl volume set VOLUME --class CLASS' or --cold-class
             0 may fail"#]],
         );
         check(
             "a:ssd! b:ssd! c:ssd a:hdd* b:hdd* c:hdd*",
             ["ssd", "hdd"],
             expect![[r#"
-                PeersLost: volume db is unavailable, as writes need 2 hosts of the class ssd, and 1 is up: start peer 1 (a:40001), 2 (b:40002)
+                PeersLost: volume db is unavailable, as writes need 2 hosts of the class ssd, and 1 is up: start disk 1 (a:40001), 2 (b:40002)
                 0 may fail"#]],
         );
         check(

@@ -21,7 +21,7 @@ fn of_places(metadata: &Metadata, coding: &Coding) -> Option<Problem> {
     let message = match ring.check_code(coding) {
         Err(refusal) => format!(
             "{refusal}, so some pieces have no place, and no more data is coded ({users}): start \
-             or add a peer, {task}"
+             or add a disk, {task}"
         ),
         Ok(()) if Survival::of_coding(metadata, coding, &ring.present()).hosts == 0 => format!(
             "some hosts are one machine, which can have more pieces of the code {} than may be \
@@ -50,7 +50,7 @@ fn of_room(Store { metadata, peers, .. }: &Store) -> Option<Problem> {
     let has_codes = peers.safety.redundancy.coded > 0 || !metadata.codings().is_empty();
     (has_codes && !full.is_empty()).then(|| {
         ProblemCode::CodingPaused.problem(format!(
-            "blocks that need more room on peer {} are not coded, converted or turned back into \
+            "blocks that need more room on disk {} are not coded, converted or turned back into \
              copies: add a disk, or delete data",
             handles(full)
         ))

@@ -17,7 +17,7 @@ pub fn of_certificate(
     lifetime: Lifetime,
     now_ms: u64,
 ) -> Option<Problem> {
-    let subject = format!("the certificate {name} of peer {} ({})", member.id, member.address);
+    let subject = format!("the certificate {name} of disk {} ({})", member.id, member.address);
     let phase = lifetime.phase(now_ms);
     let code = match phase.is_valid() {
         true => ProblemCode::CertificateExpiring,
@@ -118,21 +118,21 @@ mod tests {
         check(
             76,
             expect![[r#"
-            certificate-expiring: the certificate http-tls/server-cert.pem of peer 2 (127.0.0.1:40002) will expire at 1970-04-01T00:00:00Z
+            certificate-expiring: the certificate http-tls/server-cert.pem of disk 2 (127.0.0.1:40002) will expire at 1970-04-01T00:00:00Z
             credentials-expiring: the credentials of operator/ann will expire at 1970-04-01T00:00:00Z
         "#]],
         );
         check(
             90,
             expect![[r#"
-            certificate-expired: the certificate http-tls/server-cert.pem of peer 2 (127.0.0.1:40002) expired at 1970-04-01T00:00:00Z
+            certificate-expired: the certificate http-tls/server-cert.pem of disk 2 (127.0.0.1:40002) expired at 1970-04-01T00:00:00Z
             credentials-expired: the credentials of operator/ann expired at 1970-04-01T00:00:00Z
         "#]],
         );
         check(
             104,
             expect![[r#"
-            certificate-expired: the certificate http-tls/server-cert.pem of peer 2 (127.0.0.1:40002) expired at 1970-04-01T00:00:00Z
+            certificate-expired: the certificate http-tls/server-cert.pem of disk 2 (127.0.0.1:40002) expired at 1970-04-01T00:00:00Z
         "#]],
         );
     }

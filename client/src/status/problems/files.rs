@@ -14,7 +14,7 @@ pub(super) fn of_files(group: &Group) -> impl Iterator<Item = Problem> {
 pub(super) fn irreplaceable(name: &str, handle: &str, path: &str, may_replace: bool) -> Problem {
     let otherwise = match may_replace {
         true => format!(
-            "if it is gone for good, start a new peer and run 'torusctl peer replace {handle} \
+            "if it is gone for good, start a new daemon and run 'torusctl peer replace {handle} \
              NEW --force'"
         ),
         false => "do not stop the daemon before that, as it may still have the file open in \
@@ -22,7 +22,7 @@ pub(super) fn irreplaceable(name: &str, handle: &str, path: &str, may_replace: b
             .to_owned(),
     };
     ProblemCode::StoreFailed.problem(format!(
-        "the store of {name} failed, so the peer counts as down: {path} is missing; put it back, \
+        "{name} has failed, and counts as down: {path} is missing; put it back, \
          then restart its daemon; {otherwise}"
     ))
 }
@@ -31,7 +31,7 @@ fn unwritten(member: &Member) -> Option<Problem> {
     let UnwrittenFile { path, error } = member.files.unwritten.as_ref()?;
     let peer = daemon(member);
     let message = format!(
-        "peer {peer} has lost {path}, and keeps trying to write it again ({error}): correct that \
+        "disk {peer} has lost {path}, and keeps trying to write it again ({error}): correct that \
          before you restart its daemon"
     );
     Some(ProblemCode::FileLost.problem(message).about(peer.handle()))
@@ -45,8 +45,8 @@ fn unreserved(member: &Member) -> Option<Problem> {
         _ => "whose store is on ext4 or XFS",
     };
     let message = format!(
-        "the space of peer {peer} is not reserved, because {kind} writes each change to a new \
-         place, so writes stop if its disk fills up: keep space free there, or start a new peer, \
+        "the space of disk {peer} is not reserved, because {kind} writes each change to a new \
+         place, so writes stop if it fills up: keep space free there, or start a new daemon, \
          {successor}, and run 'torusctl peer replace {} NEW'",
         peer.handle()
     );

@@ -16,10 +16,10 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
     let (voters, running, needed) = group.votes();
     let task = |otherwise: &str| {
         if group.members.iter().any(|member| member.state == State::Unresolved) {
-            "make the names of the peers resolve on all hosts".to_owned()
+            "make the names of the hosts resolve on all of them".to_owned()
         } else if running < needed {
             format!(
-                "start peers until {needed} of {voters} voters are up; if they are gone for good, \
+                "start hosts until {needed} of the {voters} disks with a vote are up; if they are gone for good, \
                  see 'torusctl recover --help'"
             )
         } else {
@@ -30,29 +30,32 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
         let task = task(&election_outlook(group));
         add(
             ProblemCode::NoLeader,
-            format!("the metadata has no leader, so nothing can be changed: {task}"),
+            format!("too few hosts agree on the metadata, so nothing can be changed: {task}"),
         );
     }
     if group.lacks_room() {
-        let or_start = if running < voters { ", or start the voters that are down" } else { "" };
+        let or_start = if running < voters { ", or start the hosts that are down" } else { "" };
         add(
             ProblemCode::NoQuorum,
             format!(
-                "too few voters have room for metadata, so nothing can be changed: free some \
+                "too few hosts have room for metadata, so nothing can be changed: free some \
                  space on the full metadata disks{or_start}"
             ),
         );
     } else if let Some(ms) = group.quorum_acked_ms.filter(|_| !group.has_quorum()) {
-        let task = task("check the network between the voters with 'torusctl network'");
+        let task = task("check the network between the hosts with 'torusctl network'");
         add(
             ProblemCode::NoQuorum,
-            format!("the leader has not reached a majority for {} s: {task}", ms / 1000),
+            format!("most hosts have not been reached for {} s: {task}", ms / 1000),
         );
     } else if group.leader.is_some() && running < needed {
-        add(ProblemCode::NoQuorum, format!("the leader has no majority: {}", task("")));
+        add(
+            ProblemCode::NoQuorum,
+            format!("too few hosts are up to change the metadata: {}", task("")),
+        );
     }
     if group.joint {
-        let message = "a change of the voters is not finished: wait a few seconds, or repeat the \
+        let message = "a change of the votes is not finished: wait a few seconds, or repeat the \
                        command that began it";
         add(ProblemCode::VotersChanging, message.to_owned());
     }
@@ -60,12 +63,12 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
     let differing: Vec<_> = differing.map(|member| daemon(member).to_string()).collect();
     if !differing.is_empty() {
         let peers = differing.join(", ");
-        let task = "start the voters that are down; if there are none, compare their volumes, and \
+        let task = "start the hosts that are down; if there are none, compare their volumes, and \
                     see 'torusctl recover --help'";
         add(
             ProblemCode::MetadataDiffers,
             format!(
-                "the peers {peers} have different metadata, and no majority says which is right: \
+                "the disks {peers} have different metadata, and no majority says which is right: \
                  {task}"
             ),
         );
@@ -83,7 +86,7 @@ pub(super) fn of_group(group: &Group) -> Vec<Problem> {
 fn election_outlook(group: &Group) -> String {
     let voters = group.members.iter().filter(|member| member.role.votes());
     let slow =
-        |member: &Member| Some(format!("{} ms on peer {}", member.slow_vote_ms?, daemon(member)));
+        |member: &Member| Some(format!("{} ms on disk {}", member.slow_vote_ms?, daemon(member)));
     let slow: Vec<_> = voters.filter_map(slow).collect();
     let (_, running, needed) = group.votes();
     if running >= needed + slow.len() {
@@ -100,7 +103,7 @@ fn of_members(group: &Group) -> Vec<Problem> {
     let mut problems = Vec::new();
     let newest = group.members.iter().filter_map(|member| member.feature_level).max();
     for member in &group.members {
-        let name = format!("peer {}", daemon(member));
+        let name = format!("disk {}", daemon(member));
         let mut add = |code: ProblemCode, message| {
             let problem = code.problem(message).about(member.id.to_string());
             problems.push(problem.caused_by(daemon(member).host()));
@@ -115,8 +118,8 @@ fn of_members(group: &Group) -> Vec<Problem> {
             add(
                 ProblemCode::SnapshotOverdue,
                 format!(
-                    "{name} has written no snapshot of the metadata for {unsaved} log entries: check its \
-                     disk and its log"
+                    "{name} has written no snapshot of the metadata for {unsaved} log entries: check the \
+                     device and its log"
                 ),
             );
         }
@@ -128,13 +131,13 @@ fn of_members(group: &Group) -> Vec<Problem> {
             add(
                 ProblemCode::VoterLate,
                 format!(
-                    "{name} does not answer the leader in time, so its vote does not count: see \
+                    "{name} confirms changes of the metadata too late, so its vote does not count: see \
                      'torusctl network', and check its metadata disk"
                 ),
             );
         }
         if member.feature_level.is_some() && member.feature_level < newest {
-            let task = "upgrade it, as new features require all peers to be upgraded";
+            let task = "upgrade it, as new features require all hosts to be upgraded";
             add(
                 ProblemCode::OldVersion,
                 format!("{name} has an older version than others: {task}"),
@@ -146,7 +149,7 @@ fn of_members(group: &Group) -> Vec<Problem> {
 
 /// Clocks that differ from most others.
 fn of_clocks(group: &Group) -> Vec<Problem> {
-    let clock = |member: &Member| Some((format!("peer {}", daemon(member)), member.clock_ms?));
+    let clock = |member: &Member| Some((format!("disk {}", daemon(member)), member.clock_ms?));
     let mut clocks: Vec<_> = group.members.iter().filter_map(clock).collect();
     clocks.extend(group.clock_ms.map(|ms| ("this host".to_owned(), ms)));
     let all: Vec<_> = clocks.iter().map(|(_, ms)| *ms).collect();

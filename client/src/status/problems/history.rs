@@ -26,7 +26,7 @@ fn shortened(volumes: &[Volume]) -> Option<Problem> {
     let shortened: Vec<_> = volumes.iter().filter(|it| it.is_history_shortened()).collect();
     let (first, names) = (shortened.first()?, names(shortened.iter().copied()));
     let problem = ProblemCode::HistoryShortened.problem(format!(
-        "the history of {names} was shortened, as a peer was short of space: if the writes in \
+        "the history of {names} was shortened, as a disk was short of space: if the writes in \
          'torusctl volume history {name}' are unexpected, stop them and clone an earlier state at once; \
          otherwise add disks, and run 'torusctl volume set {name} --history {period}'",
         name = first.name,
@@ -89,7 +89,7 @@ fn at_risk(store: &Store) -> Option<Problem> {
     }
     let names = (!volumes.is_empty()).then(|| names(volumes.iter().copied()))?;
     let problem = ProblemCode::HistoryAtRisk.problem(format!(
-        "the peers have too little room for the history of {names} to survive {cause}: add \
+        "the disks have too little room for the history of {names} to survive {cause}: add \
          disks, or choose what must stay, as with 'torusctl volume set {} --history-min 1h'",
         volumes[0].name
     ));

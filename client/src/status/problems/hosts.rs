@@ -35,7 +35,7 @@ fn of_fewer_copies(hosts: &Hosts<'_>, store: &Store) -> Option<Problem> {
     let now = ring.replication;
     Some(ProblemCode::FewerCopies.problem(format!(
         "blocks have had only {} since an emergency, and the cluster can hold {wanted} again: run \
-         'torusctl ring set-replication {wanted}', which leaves {usable} usable; to keep {now}, set \
+         'torusctl cluster set copies {wanted}', which leaves {usable} usable; to keep {now}, set \
          that number once more",
         count(now, "copy"),
     )))
@@ -61,7 +61,7 @@ fn of_two_copies(hosts: &Hosts<'_>, store: &Store) -> Option<Problem> {
     let usable = Bytes(usable_with(hosts, store, 3).filter(|_| is_default && storing >= 3)?);
     Some(ProblemCode::ThirdCopyPossible.problem(format!(
         "blocks have 2 copies, so only one is left while a host is down, and {storing} hosts could \
-         hold 3: run 'torusctl ring set-replication 3', which leaves {usable} usable"
+         hold 3: run 'torusctl cluster set copies 3', which leaves {usable} usable"
     )))
 }
 
@@ -75,7 +75,7 @@ pub fn of_placement(metadata: &Metadata) -> Option<Problem> {
         }
         (copies, Sharing::TooFew(found)) if copies == ring.replication => format!(
             "{copies} copies of each block share {found} hosts or machines, so one has several: \
-             add a host, or run 'torusctl ring set-replication {found}'"
+             add a host, or run 'torusctl cluster set copies {found}'"
         ),
         (_, Sharing::TooFew(found)) => {
             let volumes = volumes.iter().filter(|volume| volume.copies(ring) as usize > found);
@@ -133,9 +133,7 @@ fn of_majority(group: &Group, votes: &BTreeMap<String, usize>, kind: &str) -> Op
         ),
         _ => (
             ProblemCode::VotesOnOneHost,
-            format!(
-                "votes move to other {kind}s within seconds once their peers are up and upgraded"
-            ),
+            format!("votes move to other {kind}s within seconds once those are up and upgraded"),
         ),
     };
     Some(code.problem(format!(

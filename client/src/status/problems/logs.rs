@@ -32,7 +32,7 @@ pub(super) fn of_logs<'a>(
         tasks.into_iter().filter(|(volumes, _)| !volumes.is_empty()).map(|(volumes, task)| {
             let names: Vec<_> = volumes.iter().map(|volume| &*volume.name).collect();
             let problem = ProblemCode::WritesExposed.problem(format!(
-                "the last writes to these volumes have fewer copies than the peers could store: {}: \
+                "the last writes to these volumes have fewer copies than the disks could store: {}: \
                  {task}",
                 names.join(", ")
             ));
@@ -56,9 +56,9 @@ fn of_past(store: &Store, peer: &Peer) -> Option<Problem> {
     behind().next()?;
     let daemon = Daemon::from(peer);
     let message = format!(
-        "peer {daemon} has returned with an earlier state of its disk, so it may lack the last writes to {}: keep the \
-         other peers running, and start those that are down; if this persists, open these volumes, which gives up \
-         the writes that no peer has",
+        "disk {daemon} has returned in an earlier state, so it may lack the last writes to {}: keep the \
+         other disks running, and start those that are down; if this persists, open these volumes, which gives up \
+         the writes that no disk has",
         names(behind()),
     );
     Some(ProblemCode::WritesExposed.problem(message).about(daemon.handle()))

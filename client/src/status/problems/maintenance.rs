@@ -21,15 +21,15 @@ pub(super) fn of_settings(metadata: &Metadata) -> impl Iterator<Item = Problem> 
         Some(ms) => (ms > DAY_MS).then(|| format!("rebuilt only after {}", span(ms))),
     };
     let delay = delay.map(|delay| {
-        of_setting("heal-after", format!("the blocks of a dead peer are {delay}"), "10m")
+        of_setting("heal-after", format!("the blocks of a dead disk are {delay}"), "10m")
     });
     let rate = healing.rebuild_rate.filter(|rate| *rate <= TINY_RATE).map(|rate| {
-        let effect = format!("each peer rebuilds missing copies at only {}/s", Bytes(rate));
+        let effect = format!("each disk rebuilds missing copies at only {}/s", Bytes(rate));
         of_setting("rebuild-rate", effect, "auto")
     });
     let reserve = healing.reserve_lent_until_ms.map(|ms| {
         let problem = ProblemCode::ProtectionOff.problem(format!(
-            "writers may use half of the reserve of the stores until {}: run 'torusctl cluster \
+            "writers may use half of the reserve of the disks until {}: run 'torusctl cluster \
              lend-reserve --for 0s' when there is room again",
             utc(ms)
         ));

@@ -62,7 +62,7 @@ pub(super) fn of_sizes(metadata: &Metadata) -> Option<Problem> {
     let sizes = metadata.volumes.iter().map(|it| (it.final_form(&metadata.ring), it.size));
     let (pool, size, room) = overflow(metadata, &metadata.ring, sizes).filter(|it| it.2 > 0)?;
     Some(ProblemCode::Overprovisioned.problem(format!(
-        "the volumes can grow to {}, and the peers{} have room for {}: add disks before they are full",
+        "the volumes can grow to {}, and the disks{} have room for {}: add disks before they are full",
         Bytes(size),
         of_class(" of the class ", &pool),
         Bytes(room)

@@ -25,7 +25,7 @@ fn of_faults(store: &Store, row: &Row) -> Option<Problem> {
     let (daemon, handle) = (&row.daemon, store.metadata.name_in_commands(&row.daemon));
     let disk = row.disk().map(|disk| format!(" with {disk}")).unwrap_or_default();
     let problem = ProblemCode::DiskFailing.problem(format!(
-        "the disk of peer {daemon}{disk} is failing ({} in the last {} days): replace it with 'torusctl \
+        "disk {daemon}{disk} is failing ({} in the last {} days): replace it with 'torusctl \
          disk replace' on its host, or with 'torusctl peer replace {handle} NEW'; if the cause was a cable or \
          the like, run 'torusctl peer clear-faults {handle}'",
         faults.line().unwrap_or("no new faults".to_owned()),
@@ -40,7 +40,7 @@ fn of_peer(store: &Store, peer: &Peer, fault: &DiskFault) -> Problem {
     let slow = |what, SlowDisk { micros, usual_micros }| {
         let (ms, usual) = (micros / 1000, usual_micros.div_ceil(1000));
         ProblemCode::DiskSlow.problem(format!(
-            "the disk of peer {daemon} takes {ms} ms for a {what}, and others {usual} ms: check \
+            "disk {daemon} takes {ms} ms for a {what}, and others {usual} ms: check \
              it, and replace it if it is failing"
         ))
     };
@@ -48,7 +48,7 @@ fn of_peer(store: &Store, peer: &Peer, fault: &DiskFault) -> Problem {
         DiskFault::SlowSyncs(disk) => slow("flush", *disk),
         DiskFault::SlowReads(disk) => slow("read", *disk),
         DiskFault::Busy => ProblemCode::DiskBusy.problem(format!(
-            "the disk of peer {daemon} is much busier than others or was slow just now, so clients \
+            "disk {daemon} is much busier than others or was slow just now, so clients \
              avoid it: if this persists, find the busy volume with 'torusctl top', and limit it"
         )),
         DiskFault::Shunned(complaint, volumes) => {
@@ -56,16 +56,16 @@ fn of_peer(store: &Store, peer: &Peer, fault: &DiskFault) -> Problem {
             let names = names(volumes.clone());
             let problem = match complaint {
                 Complaint::Unreachable => ProblemCode::PathDown.problem(format!(
-                    "the clients of {names} cannot reach peer {daemon}, which is running: check \
+                    "the clients of {names} cannot reach disk {daemon}, which is running: check \
                      the network and the firewalls between them"
                 )),
                 Complaint::Slow => ProblemCode::NetworkSlow.problem(format!(
-                    "peer {daemon} answers the clients of {names} much later than others, although \
-                     its disk is quick: check its network link and the load on its host"
+                    "disk {daemon} answers the clients of {names} much later than others, although \
+                     the device is quick: check its network link and the load on its host"
                 )),
                 Complaint::OnProbation => ProblemCode::PeerFlapping.problem(format!(
-                    "peer {daemon} has held up the clients of {names} several times, so they \
-                     avoid it for up to ten minutes: check its link and its disk"
+                    "disk {daemon} has held up the clients of {names} several times, so they \
+                     avoid it for up to ten minutes: check its link and the device"
                 )),
             };
             problem.affecting(volumes.map(|it| &it.name))
@@ -113,6 +113,6 @@ pub(super) fn shunned_by(store: &Store, volumes: &[&Volume]) -> Option<String> {
         .retain(|it| it.lasting_ms > 0 && volumes.iter().any(|volume| volume.id == it.volume));
     let peers =
         store.metadata.peers.iter().filter(|peer| complaints.iter().any(|it| it.peer == peer.id));
-    let peers: Vec<_> = peers.map(|peer| format!("peer {}", Daemon::from(peer))).collect();
+    let peers: Vec<_> = peers.map(|peer| format!("disk {}", Daemon::from(peer))).collect();
     (!peers.is_empty()).then(|| some_names(peers.iter().map(String::as_str)))
 }

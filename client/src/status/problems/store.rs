@@ -27,7 +27,7 @@ pub(super) fn of_store(
     }));
     if store.metadata.healing.is_in_maintenance {
         problems.push(ProblemCode::Maintenance.problem(
-            "during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster \
+            "during maintenance, the blocks of absent disks are not copied: run 'torusctl cluster \
              maintenance off' when it is over",
         ));
     }
@@ -58,8 +58,8 @@ fn of_restored_metadata(store: &Store) -> Option<Problem> {
     let names: Vec<_> = volumes.map(|volume| &*volume.name).collect();
     (!names.is_empty()).then(|| {
         ProblemCode::BlocksNotFound.problem(format!(
-            "since the metadata was restored, the peers have not found all blocks of these \
-             volumes and their snapshots: {}: join all peers; if this persists, copy what can \
+            "since the metadata was restored, the disks have not found all blocks of these \
+             volumes and their snapshots: {}: join all disks; if this persists, copy what can \
              still be read; 'torusctl metadata forget-lost' ends the search, and destroys the \
              volumes that were created after the backup",
             names.join(", ")
@@ -72,19 +72,19 @@ fn of_ring(store: &Store) -> Option<Problem> {
     let (members, wanted) = (ring.members.len() as u64, u64::from(ring.replication));
     if members == 0 {
         let task = "run 'torusctl peer add --all-peers'";
-        return Some(ProblemCode::NoStorage.problem(format!("no peer stores blocks: {task}")));
+        return Some(ProblemCode::NoStorage.problem(format!("no disk stores blocks: {task}")));
     }
-    let more = if Hosts::of(&store.metadata).storing().len() > 1 { "hosts" } else { "peers" };
+    let more = if Hosts::of(&store.metadata).storing().len() > 1 { "hosts" } else { "disks" };
     (members < wanted && too_small(ring).is_none()).then(|| ProblemCode::TooFewPeers.problem(format!(
-            "{wanted} copies of each block need {wanted} peers, but {} can store them: add {more}, or \
-             run 'torusctl ring set-replication {members}'",
-            count(members, "peer")
+            "{wanted} copies of each block need {wanted} disks, but {} can store them: add {more}, or \
+             run 'torusctl cluster set copies {members}'",
+            count(members, "disk")
         )))
 }
 
 /// The problem of a peer that is up.
 fn of_peer(store: &Store, row: &Row) -> Option<Problem> {
-    let name = format!("peer {}", row.daemon);
+    let name = format!("disk {}", row.daemon);
     if row.member {
         // That of a cold class is no danger to writes, and has a problem of its own.
         let (class, volumes) =
@@ -98,7 +98,7 @@ fn of_peer(store: &Store, row: &Row) -> Option<Problem> {
     let handle = store.metadata.name_in_commands(&row.daemon);
     let is_awaited = |other: &Row| other.member && !other.state.is_running();
     let delay = match store.peers.peers.iter().any(is_awaited) {
-        true => ", which waits for the peers that are down",
+        true => ", which waits for the disks that are down",
         false => "",
     };
     match row.used {
@@ -121,12 +121,13 @@ pub fn of_fill(row: &Row, name: &str) -> Option<Problem> {
     let more =
         "add a disk to its host, start it with a larger --size, or delete volumes and snapshots";
     if row.is_full() {
-        Some(ProblemCode::PeerFull.problem(format!(
-            "the store of {name} is full ({share:.0}%), so it takes no new data: {more}"
-        )))
+        Some(
+            ProblemCode::PeerFull
+                .problem(format!("{name} is full ({share:.0}%), so it takes no new data: {more}")),
+        )
     } else if row.is_nearly_full() {
         Some(ProblemCode::PeerNearlyFull.problem(format!(
-            "the store of {name} is nearly full ({share:.0}%), and will soon take no new data: {more}"
+            "{name} is nearly full ({share:.0}%), and will soon take no new data: {more}"
         )))
     } else {
         None

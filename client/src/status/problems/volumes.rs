@@ -167,13 +167,13 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
             format!("{}see the log of {client}, and check its network", peers.unwrap_or_default())
         }
         Cause::Uncounted => "wait a moment; if this persists, see the worker census in 'torusctl \
-             peer workers', and check the network between the peers"
+             peer workers', and check the network between the hosts"
             .to_owned(),
         Cause::Starting => "wait a moment".to_owned(),
         Cause::FillFails => "correct the error that 'torusctl backup status' shows".to_owned(),
         Cause::Unsound => format!("run 'torusctl volume repair {name}'"),
         Cause::Gap(Gap::Copies | Gap::SecondHost) => {
-            "the peers restore them; if this persists, add a disk to the hosts that are \
+            "they are being restored; if this persists, add a disk to the hosts that are \
              full, or a host"
                 .to_owned()
         }
@@ -187,7 +187,7 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
             format!("run 'torusctl peer add {}'{}", drained.join(" "), start.unwrap_or_default())
         }
         _ if !awaited.is_empty() && cause.stops_work() => return_of(store, &awaited),
-        Cause::TooFewUp { .. } if !home.is_empty() => format!("start or add a peer{home}"),
+        Cause::TooFewUp { .. } if !home.is_empty() => format!("start or add a disk{home}"),
         Cause::TooFewUp { class: Some(_), .. } => {
             format!(
                 "add a disk of that class, or choose another with 'torusctl volume \
@@ -197,13 +197,13 @@ fn advice(store @ Store { metadata, .. }: &Store, cause: &Cause, all: &[&Judged<
         Cause::TooFewUp { .. } | Cause::Shortage(_) => {
             too_small(&metadata.ring).unwrap_or_else(|| {
                 format!(
-                    "add a peer, or run 'torusctl volume set {name} --replication {}'",
+                    "add a disk, or run 'torusctl volume set {name} --copies {}'",
                     metadata.ring.members.len()
                 )
             })
         }
         _ => {
-            let start = (!are_all_up(store)).then_some("start the peers that are down, or ");
+            let start = (!are_all_up(store)).then_some("start the disks that are down, or ");
             let offer = readmission(&metadata.sacrifices).map(|offer| format!("; {offer}"));
             format!(
                 "{}restore the data from a backup; 'torusctl scrub --volume {name}' says which bytes{}",
@@ -242,8 +242,8 @@ fn quick_room(metadata: &Metadata, volume: &Volume) -> String {
     };
     let fewer = volume.copies(&metadata.ring) - 1;
     let command = match volume.block_spec.copies() {
-        Some(_) => format!("volume set {} --replication {fewer}", volume.name),
-        None => format!("ring set-replication {fewer}"),
+        Some(_) => format!("volume set {} --copies {fewer}", volume.name),
+        None => format!("cluster set copies {fewer}"),
     };
     ways.extend(
         (fewer > 0).then(|| format!("; 'torusctl {command}' frees space at the cost of a copy")),
@@ -261,7 +261,7 @@ fn return_of(store: &Store, awaited: &[Daemon]) -> String {
     let tasks = [("start", down), ("check the disk of", failed)].map(|(task, daemons)| {
         let names: Vec<_> = daemons.iter().map(ToString::to_string).collect();
         (!names.is_empty())
-            .then(|| format!("{task} peer {}", some_names(names.iter().map(String::as_str))))
+            .then(|| format!("{task} disk {}", some_names(names.iter().map(String::as_str))))
     });
     Vec::from_iter(tasks.into_iter().flatten()).join("; ")
 }

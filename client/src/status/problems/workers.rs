@@ -43,14 +43,14 @@ pub(crate) async fn await_worker<T>(
 pub(super) fn of_workers(group: &Group) -> Vec<Problem> {
     let failing = peers_by_worker(group, |it| &it.failing).map(|(name, peers)| {
         let message = format!(
-            "the worker {name} keeps failing on peer {peers}: 'torusctl peer workers' shows why; \
+            "the worker {name} keeps failing on disk {peers}: 'torusctl peer workers' shows why; \
              correct that, and run 'torusctl peer workers --run {name}'"
         );
         ProblemCode::WorkerFailing.problem(message).about(name)
     });
     let paused = peers_by_worker(group, |it| &it.paused).map(|(name, peers)| {
         let message = format!(
-            "the worker {name} is paused on peer {peers}, so its work is left undone: \
+            "the worker {name} is paused on disk {peers}, so its work is left undone: \
              run 'torusctl peer workers --resume {name}'"
         );
         ProblemCode::WorkerPaused.problem(message).about(name)

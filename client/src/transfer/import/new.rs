@@ -64,8 +64,8 @@ impl<'a> New<'a> {
         // Only now is the number of copies known: the metadata fills in the defaults.
         if !is_writable(&volume, &ring) {
             let copies = count(volume.copies(&ring), "copy");
-            let why = format!("the cluster has too few peers to write a volume with {copies}");
-            let hint = "add peers, or choose a lower --replication";
+            let why = format!("the cluster has too few disks to write a volume with {copies}");
+            let hint = "add disks, or choose a lower --copies";
             return Err(created.delete(Failure::new(Code::WrongState, why).with_hint(hint)).await);
         }
         if let Err(failure) = created.use_cold_class(&volume).await {
@@ -168,7 +168,7 @@ impl<'a> New<'a> {
         if which.is_empty() {
             return failure;
         }
-        Failure::new(Code::NoSpace, format!("the peers{which} are full"))
+        Failure::new(Code::NoSpace, format!("the disks{which} are full"))
             .with_hint("delete data or add disks there, or choose another class or home")
     }
 

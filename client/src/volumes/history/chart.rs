@@ -99,7 +99,7 @@ pub async fn read(
     let late = |_| {
         let why = format!("the history could not be read within {} s", TIMEOUT.as_secs());
         Failure::new(Code::Unavailable, why).with_hint(
-            "choose a shorter span, or see whether 'torusctl status' names slow or missing peers",
+            "choose a shorter span, or see whether 'torusctl status' names slow or missing disks",
         )
     };
     let deadline = Instant::now() + TIMEOUT;

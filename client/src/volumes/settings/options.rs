@@ -90,8 +90,10 @@ fn arguments(row: &Setting) -> Vec<Arg> {
     let option = |name: &'static str, help: &'static str| {
         Arg::new(name).long(name.replace('_', "-")).help(help).value_parser(row.parse)
     };
-    let main = option(row.name, row.help)
-        .visible_aliases((row.group == Group::Copies).then_some("copies"));
+    let main = match row.group {
+        Group::Copies => option(row.name, row.help).long("copies").visible_alias(row.name),
+        _ => option(row.name, row.help),
+    };
     match row.form {
         Form::Value(name) => vec![main.value_name(name)],
         Form::Values(name) => vec![main.value_name(name).action(ArgAction::Append)],

@@ -131,12 +131,12 @@ table! {
         name: "class",
         group: Group::Storage,
         form: Form::Value("CLASS"),
-        help: "Store new data on peers of this class, like ssd, or on 'any'",
+        help: "Store new data on disks of this class, like ssd, or on 'any'",
         parse: |text| optional(text).map(Class),
         parameter: Some("class"),
         field: Field { name: "class", json: Json::Text, help: Some("A class of disks, or `any`.") },
         default: Some(ClusterDefault {
-            help: "The class of peers that new volumes write to. Existing ones do not change",
+            help: "The class of disks that new volumes write to. Existing ones do not change",
             value_help: Some("Such as ssd, or 'any'"),
             show: |it| or_word(it.classes.class.as_ref(), "any"),
         }),
@@ -151,7 +151,7 @@ table! {
         name: "cold_class",
         group: Group::Storage,
         form: Form::Value("CLASS"),
-        help: "Move old data to peers of this class, like hdd; 'off' moves it back",
+        help: "Move old data to disks of this class, like hdd; 'off' moves it back",
         parse: |text| optional(text).map(ColdClass),
         parameter: Some("coldClass"),
         field: Field {

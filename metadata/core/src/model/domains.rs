@@ -143,7 +143,8 @@ impl Domains {
         (0..=self.host_level).any(|level| (2..=most).contains(&self.width(level, &all)))
     }
 
-    fn all_hosts(&self) -> usize {
+    /// The number of hosts of all members.
+    pub fn all_hosts(&self) -> usize {
         self.hosts(&self.paths.keys().copied().collect::<Vec<_>>())
     }
 

@@ -79,14 +79,14 @@ pub enum Refusal {
     #[error("there is no ring version {0}")]
     #[n(11)]
     NoSuchRing(#[n(0)] RingVersion),
-    #[error("there is no such peer")]
+    #[error("there is no such disk")]
     #[n(12)]
     NoSuchPeer,
-    #[error("the peer stores blocks; move them with 'torusctl peer drain' first")]
+    #[error("the disk stores blocks; move them with 'torusctl peer drain' first")]
     #[n(13)]
     PeerInRing,
     #[error(
-        "volumes may still be writing to the peer; it can be removed after their next checkpoint"
+        "volumes may still be writing to the disk; it can be removed after their next checkpoint"
     )]
     #[n(14)]
     PeerInWindow,
@@ -252,7 +252,7 @@ pub enum Refusal {
         possible: Vec<ErasureCode>,
     },
     #[error(
-        "no peer{} stores blocks on the home host {host:?}",
+        "no disk{} stores blocks on the home host {host:?}",
         class.as_ref().map(|it| format!(" of the class {it}")).unwrap_or_default()
     )]
     #[n(37)]
@@ -289,7 +289,7 @@ fn too_wide(
     let possible =
         possible.iter().map(ToString::to_string).reduce(|all, code| format!("{all} or {code}"));
     format!(
-        "the code {code} needs {} peers, at most {} of them on one host, and {owner} has {peers} \
+        "the code {code} needs {} disks, at most {} of them on one host, and {owner} has {peers} \
          on {hosts} host{}, enough for {}",
         code.width(),
         code.parity(),
@@ -300,11 +300,11 @@ fn too_wide(
 
 fn too_small(class: &DiskClass, peers: u64, hosts: u64, copies: u32) -> String {
     match (peers, hosts) {
-        (0, _) => format!("no peer that stores blocks has the class {class}"),
-        (1, _) => format!("the class {class} has 1 peer, too few for {copies} copies"),
+        (0, _) => format!("no disk that stores blocks has the class {class}"),
+        (1, _) => format!("the class {class} has 1 disk, too few for {copies} copies"),
         (_, 1) => format!("the class {class} is on 1 host, too few for {copies} copies"),
         _ => format!(
-            "the class {class} has {peers} peers on {hosts} hosts, too few for {copies} copies"
+            "the class {class} has {peers} disks on {hosts} hosts, too few for {copies} copies"
         ),
     }
 }

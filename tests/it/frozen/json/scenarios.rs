@@ -184,6 +184,7 @@ fn peers(answers: &Answers) {
          console
          peer log-level 2 info
          peer workers
+         cluster set copies 2
          cluster set name berlin
          cluster set heal-after 20m
          cluster set rebuild-rate 100MiB

@@ -94,10 +94,10 @@ pub(super) async fn connect(
 
 /// Secures the connections of this process as the daemon of this data directory does. One without keys is insecure.
 pub(in crate::ctl::commands) fn use_keys_in(dir: &Path) -> Result<(), Failure> {
-    secure_process(match super::directory::keys(dir) {
-        Some(keys) => Security::Tls(admin_client(&[keys])?),
-        None => Security::Plain,
-    });
+    match super::directory::keys(dir) {
+        Some(keys) => use_keys(&[keys])?,
+        None => secure_process(Security::Plain),
+    }
     Ok(())
 }
 

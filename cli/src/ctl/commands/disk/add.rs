@@ -162,7 +162,7 @@ impl<'a> NewDaemon<'a> {
             Service::Added(_) => self.host.config.for_added(&settings),
         };
         // The service of a failed disk keeps restarting, and may have found the new one.
-        self.service.stop()?;
+        self.service.unit().stop()?;
         directory::prepare(dir, self.keys.as_deref())?;
         let mount = Mount::of(dir)?;
         let drives = devices::drives_of(&self.host.devices, &mount.number);
@@ -178,7 +178,7 @@ impl<'a> NewDaemon<'a> {
         let disk = host.find(&self.dir)?;
         let peer = disk.peer.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
         let mut text =
-            format!("{} stores blocks as peer {peer}, run by {service}.\n", self.dir.display());
+            format!("{} is disk {peer} of the cluster, run by {service}.\n", self.dir.display());
         if !address.is_loopback() {
             text.push_str(&format!("Firewall: other hosts connect to TCP port {}.\n", ports.peer));
         }
@@ -204,12 +204,12 @@ fn step(has_peer: bool, content: &Content) -> Result<Step, String> {
         (false, Content::Unused) => Ok(Step::Create),
         (true, Content::Peer) => Ok(Step::Finish),
         (true, _) => Err(
-            "belongs to a peer, but lacks its data: mount its disk, or if that has failed, run \
+            "belongs to a disk of the cluster, but lacks its data: mount that disk, or if that has failed, run \
                           'torusctl disk replace --force' for it"
                 .to_owned(),
         ),
         (false, Content::Peer) => {
-            Err("has the data of a former peer; if the cluster no longer needs it, empty \
+            Err("has the data of a removed disk; if the cluster no longer needs it, empty \
                                        the directory"
                 .to_owned())
         }
@@ -313,7 +313,7 @@ mod tests {
         let foreign = Content::Foreign("photos".to_owned());
         assert_eq!(step(false, &Content::Unused), Ok(Step::Create));
         assert_eq!(step(true, &Content::Peer), Ok(Step::Finish));
-        assert!(step(false, &Content::Peer).unwrap_err().contains("former peer"));
+        assert!(step(false, &Content::Peer).unwrap_err().contains("former disk"));
         assert!(step(false, &foreign).unwrap_err().contains("\"photos\""));
         for content in [Content::Unused, foreign] {
             assert!(step(true, &content).unwrap_err().contains("disk replace"));

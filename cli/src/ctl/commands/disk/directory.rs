@@ -44,21 +44,12 @@ pub(super) struct Mount {
     pub(super) kind: String,
 }
 
-/// The absolute path without symbolic links. Only its last component may be missing.
+/// As [`system::resolve`], but only the last component may be missing: the others may be on a disk that is not mounted.
 pub(super) fn resolve(dir: &Path) -> Result<PathBuf, Failure> {
-    let dir = std::path::absolute(dir).map_err(cannot("find", dir))?;
-    let resolved = match (dir.canonicalize(), dir.parent().zip(dir.file_name())) {
-        (Err(error), Some((parent, name))) if error.kind() == ErrorKind::NotFound => {
-            parent.canonicalize().map_err(cannot("find", parent))?.join(name)
-        }
-        (resolved, _) => resolved.map_err(cannot("find", &dir))?,
-    };
-    if resolved.to_str().is_none_or(|text| text.contains(char::is_control)) {
-        return Err(Failure::usage(format!(
-            "{resolved:?} cannot be written to a configuration file; use a path in UTF-8 without control characters"
-        )));
-    }
-    Ok(resolved)
+    let dir = system::resolve(dir)?;
+    let known = nearest(&dir);
+    fs::metadata(known).map_err(cannot("find", known))?;
+    Ok(dir)
 }
 
 /// The directory, or its parent if it is yet to be created.

@@ -118,7 +118,7 @@ impl Host {
                 return Err(Failure::new(
                     Code::WrongState,
                     format!(
-                        "{dir} has the data of peer {peer}, but {service} is configured for peer \
+                        "{dir} has the data of disk {peer}, but {service} is configured for disk \
                          {displaced}"
                     ),
                 )
@@ -264,7 +264,9 @@ fn peer_of(
     let mut found = metadata.daemons();
     found.retain(|it| it.address.as_ref().and_then(|it| it.parse().ok()).is_some_and(is_own));
     if found.iter().any(|daemon| daemon.address != found[0].address) {
-        return Err("several peers could be this daemon; set peer-address".to_owned());
+        return Err(
+            "several disks of the cluster could belong to this daemon; set peer-address".to_owned()
+        );
     }
     let rank = |it: &Daemon| (is_in_group(metadata, it), is_member(metadata, it), it.id);
     Ok(found.into_iter().max_by_key(rank))

@@ -1,6 +1,7 @@
 //! `torusctl disk remove`, and the old disk of `replace`. A service is stopped only after its peer has left the cluster.
 
 use std::path::Path;
+use std::slice;
 
 use futures::future::try_join_all;
 use torus_client::metadata::{Daemon, Metadata};
@@ -26,49 +27,43 @@ pub(super) async fn remove(
     disk: &Disk,
     loss: Loss,
 ) -> Result<Report, Failure> {
-    let is_up = is_up(session, disk, loss).await?;
-    remove_peer(session, disk, loss).await?;
+    let is_up = remove_peers(session, slice::from_ref(disk), loss).await?[0];
     let mut to_do = check_forgotten(session, disk, is_up).await?;
     to_do.extend(unmount(disk, is_up)?);
     to_do.extend(remove_service(host, disk)?);
     Ok(report(disk, None, to_do, DiskChange::default()))
 }
 
-/// Removes the peers of all disks of this host. Their blocks move only once. Returns for each disk whether it was up.
-pub(super) async fn remove_all(
-    host: &Host,
+/// Removes the peers of these disks together, so that their blocks move only once. Returns for each whether it was up.
+pub(super) async fn remove_peers(
     session: &Session,
+    disks: &[Disk],
     loss: Loss,
 ) -> Result<Vec<bool>, Failure> {
-    let (names, are_up) = probe_all(host, session, loss).await?;
+    let (names, are_up) = probe(session, disks, loss).await?;
     if !names.is_empty() {
         leave::remove(&session.cluster, &names, loss.into(), &Progress::idle()).await?;
     }
     Ok(are_up)
 }
 
-/// Fails if [`remove_all`] would be refused now. It changes nothing.
-pub(super) async fn check_all(host: &Host, session: &Session, loss: Loss) -> Result<(), Failure> {
-    let (names, _) = probe_all(host, session, loss).await?;
-    leave::check_removal(&session.cluster, &names, loss.into()).await
+/// Fails if [`remove_peers`] would be refused now. It changes nothing.
+pub(super) async fn check(session: &Session, disks: &[Disk], loss: Loss) -> Result<(), Failure> {
+    match probe(session, disks, loss).await? {
+        (names, _) if names.is_empty() => Ok(()),
+        (names, _) => leave::check_removal(&session.cluster, &names, loss.into()).await,
+    }
 }
 
-/// The peers of this host, and for each disk whether it is up.
-async fn probe_all(
-    host: &Host,
+/// The peers of these disks, and for each disk whether it is up.
+async fn probe(
     session: &Session,
+    disks: &[Disk],
     loss: Loss,
 ) -> Result<(Vec<PeerName>, Vec<bool>), Failure> {
-    let names = host.disks.iter().filter_map(|disk| disk.peer.as_ref()).map(name_of);
-    let are_up = try_join_all(host.disks.iter().map(|disk| is_up(session, disk, loss))).await?;
+    let names = disks.iter().filter_map(|disk| disk.peer.as_ref()).map(name_of);
+    let are_up = try_join_all(disks.iter().map(|disk| is_up(session, disk, loss))).await?;
     Ok((names.collect::<Result<_, _>>()?, are_up))
-}
-
-/// Fails if [`remove`] would be refused now. It changes nothing.
-pub(super) async fn check(session: &Session, disk: &Disk, loss: Loss) -> Result<(), Failure> {
-    is_up(session, disk, loss).await?;
-    let Some(peer) = &disk.peer else { return Ok(()) };
-    leave::check_removal(&session.cluster, &[name_of(peer)?], loss.into()).await
 }
 
 /// The disk that a new one replaces.
@@ -103,7 +98,7 @@ impl<'a> OldDisk<'a> {
         Err(Failure::new(
             Code::WrongState,
             format!(
-                "peer {peer} in {} works: name the new disk; if this is the new disk, 'torusctl \
+                "disk {peer} in {} works: name the new disk; if this is the new disk, 'torusctl \
                  disk add' finishes an interrupted replacement",
                 dir.display()
             ),
@@ -124,7 +119,7 @@ impl<'a> OldDisk<'a> {
     /// Moves the blocks of a working disk to a daemon that runs, and removes the disk. Returns what is left to do.
     pub(super) async fn hand_over(&self, new: &NewDaemon<'_>) -> Result<Vec<String>, Failure> {
         let Self { host, session, disk, working, loss } = *self;
-        let old = working.ok_or_else(|| Failure::failed("the old disk has no working peer"))?;
+        let old = working.ok_or_else(|| Failure::failed("the old disk has no working daemon"))?;
         let (old, new) = (name_of(old)?, PeerName::Address(new.address.clone()));
         leave::replace(&session.cluster, &old, &new, loss.into(), &Progress::idle()).await?;
         let mut to_do = check_forgotten(session, disk, true).await?;
@@ -136,7 +131,7 @@ impl<'a> OldDisk<'a> {
     /// Removes a failed disk before its successor starts. Returns what is left to do.
     pub(super) async fn give_up(&self, new: &NewDaemon<'_>) -> Result<Vec<String>, Failure> {
         let Self { host, session, disk, loss, .. } = *self;
-        remove_peer(session, disk, loss).await?;
+        remove_peers(session, slice::from_ref(disk), loss).await?;
         let mut to_do = check_forgotten(session, disk, false).await?;
         if new.dir != disk.dir {
             to_do.extend(unmount(disk, false)?);
@@ -158,20 +153,13 @@ async fn is_up(session: &Session, disk: &Disk, loss: Loss) -> Result<bool, Failu
         Some(Err(_)) if !loss.force => Err(Failure::new(
             Code::Unavailable,
             format!(
-                "peer {peer} in {} does not answer, so its blocks cannot be moved",
+                "disk {peer} in {} does not answer, so its blocks cannot be moved",
                 disk.dir.display()
             ),
         )
         .with_hint(format!("start {}, or if the disk has failed, add --force", disk.service))),
         status => Ok(matches!(status, Some(Ok(_)))),
     }
-}
-
-async fn remove_peer(session: &Session, disk: &Disk, loss: Loss) -> Result<(), Failure> {
-    let Some(peer) = &disk.peer else { return Ok(()) };
-    leave::remove(&session.cluster, &[name_of(peer)?], loss.into(), &Progress::idle())
-        .await
-        .map(drop)
 }
 
 impl From<Loss> for Force {
@@ -183,7 +171,7 @@ impl From<Loss> for Force {
 /// Not its address, which other peers may have had.
 fn name_of(peer: &Daemon) -> Result<PeerName, Failure> {
     let name = peer.peer().map(PeerName::Uuid).or(peer.id.map(|id| PeerName::Id(NodeId(id))));
-    name.ok_or_else(|| Failure::failed(format!("peer {peer} has no ID")))
+    name.ok_or_else(|| Failure::failed(format!("disk {peer} has no ID")))
 }
 
 /// A removed peer stays listed while the log of a volume may end on it. If it works, it must keep running until
@@ -200,7 +188,7 @@ pub(super) async fn check_forgotten(
         None => Ok(Vec::new()),
         Some(peer) if is_up => Err(Failure::new(
             Code::WrongState,
-            format!("peer {peer} stores no blocks any more, but must keep running"),
+            format!("disk {peer} stores no blocks any more, but must keep running"),
         )
         .with_hint(format!("run 'torusctl disk remove {}' {when}", peer.handle()))),
         Some(peer) => {
@@ -215,7 +203,7 @@ pub(super) fn unmount(disk: &Disk, is_up: bool) -> Result<Option<String>, Failur
     if !fstab::is_own(&disk.dir) {
         return Ok(None);
     }
-    disk.service.stop()?;
+    disk.service.unit().stop()?;
     let failure = fstab::release(&disk.dir, !is_up).err();
     Ok(failure.map(|failure| format!("unmount {} ({})", disk.dir.display(), failure.line())))
 }
@@ -242,11 +230,11 @@ pub(super) fn report(
     if successor != Some(&old.dir) {
         let place = if fstab::is_own(&old.dir) { "on it".to_owned() } else { format!("in {dir}") };
         to_do.push(format!(
-            "keep the disk until the peer has left 'torusctl peer list' and the cluster is \
-             healthy; then erase what is left {place}, such as the key of the cluster"
+            "keep the old disk until 'torusctl status' says that the cluster is healthy; \
+             before you give it away, erase what is left {place}, which includes the key of the cluster"
         ));
     }
-    let peer = old.peer.as_ref().map(|peer| format!(", which was peer {peer}"));
+    let peer = old.peer.as_ref().map(|peer| format!(", which was disk {peer}"));
     let serials = old.drives.iter().filter_map(|drive| drive.serial.as_ref());
     let serials: String = serials.map(|it| format!(" Its serial number is {it}.")).collect();
     let text =

@@ -24,7 +24,7 @@ const HEADING: [&str; 13] = [
     "DEVICE",
     "?SERVICE",
     "?SYSTEMD",
-    "?>PEER",
+    "?>ID",
     "?ADDRESS",
     "STATE",
     ">SIZE",
@@ -48,7 +48,7 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
         let (size, used) = row.map_or((None, None), |row| (row.size, row.used));
         let tone = row.map_or(Tone::Doubtful, |row| Tone::from(&row.state));
         let faults = row.map(|row| row.faults);
-        let service_state = disk.service.state()?;
+        let service_state = disk.service.unit().state()?;
         rows.push(vec![
             disk.dir.display().to_string(),
             cell(disk.device(), "missing"),

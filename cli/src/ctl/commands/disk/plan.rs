@@ -1,6 +1,6 @@
 //! `torusctl disk add` and `replace`: a plan is checked as a whole, and only then carried out.
 //!
-//! [`Plan::check`] changes nothing, and it is the only way to get a plan. The code that formats is private to this module, and
+//! A [`Draft`] changes nothing, and it is the only way to get a plan. The code that formats is private to this module, and
 //! only a plan runs it. So a command that is refused has erased nothing.
 
 mod format;
@@ -33,8 +33,11 @@ pub(super) struct Plan<'a> {
     old: Option<OldDisk<'a>>,
 }
 
-impl<'a> Plan<'a> {
-    /// Checks the place, the daemon, its size and the departure of the old disk. Asks the user last.
+/// A plan that the user has not agreed to yet.
+pub(super) struct Draft<'a>(Plan<'a>);
+
+impl<'a> Draft<'a> {
+    /// Checks the place, the daemon, its size and the departure of the old disk.
     pub(super) async fn check(
         host: &'a Host,
         session: Option<&'a Session>,
@@ -68,10 +71,21 @@ impl<'a> Plan<'a> {
         if let Some(old) = old {
             old.check(successor.as_ref()).await?;
         }
-        place.confirm(new)?;
-        Ok(Self { host, session, place, daemon, old })
+        Ok(Self(Plan { host, session, place, daemon, old }))
     }
 
+    pub(super) fn daemon(&self) -> &NewDaemon<'a> {
+        &self.0.daemon
+    }
+
+    /// Asks the user if a device is to be erased.
+    pub(super) fn confirm(self, new: &NewDisk) -> Result<Plan<'a>, Failure> {
+        self.0.place.confirm(new)?;
+        Ok(self.0)
+    }
+}
+
+impl Plan<'_> {
     pub(super) async fn carry_out(self, session: &Session) -> Result<Report, Failure> {
         let Self { daemon, .. } = &self;
         let join = async {

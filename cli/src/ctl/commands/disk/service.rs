@@ -1,14 +1,14 @@
 //! The systemd service of a disk, and the files that configure it.
 
 use std::fmt;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use torus_client::Failure;
 use torus_client::local_daemons;
 
 use super::records::Drive;
-use crate::system::{cannot, delete, lack_of, last_error, output, run, write};
+use crate::system::unit::{Unit, lack_of};
+use crate::system::{cannot, delete, run, write};
 
 /// The key of a drop-in that records the drives, because a failed drive cannot report its model and serial number. systemd
 /// ignores keys that begin with `X-` (systemd.unit(5)).
@@ -39,19 +39,14 @@ impl Service {
         }
     }
 
-    /// What `systemctl is-active` prints, such as `active` or `inactive`.
-    pub(super) fn state(self) -> Result<String, Failure> {
-        let output = output("systemctl", ["is-active", &self.to_string()])?;
-        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    }
-
-    pub(super) fn is_enabled(self) -> Result<bool, Failure> {
-        Ok(output("systemctl", ["is-enabled", &self.to_string()])?.status.success())
+    pub(super) fn unit(self) -> Unit {
+        Unit::new(self.to_string(), "disk")
     }
 
     /// Whether it runs, or will at the next boot.
     pub(super) fn is_in_use(self) -> Result<bool, Failure> {
-        Ok(self.is_enabled()? || !matches!(&*self.state()?, "inactive" | "failed"))
+        let unit = self.unit();
+        Ok(unit.is_enabled()? || !matches!(&*unit.state()?, "inactive" | "failed"))
     }
 
     /// Writes the files of the service, whose data directory is in the file system at `mount_point`, on these drives.
@@ -65,47 +60,26 @@ impl Service {
         let arguments = ["--path".as_ref(), "--suffix=mount".as_ref(), mount_point.as_os_str()];
         let mount_unit = run("systemd-escape", arguments)?;
         let drop_in = drop_in(&mount_point.to_string_lossy(), mount_unit.trim(), &drives);
-        write(&self.drop_in_file(), &drop_in).map_err(cannot("write", &self.drop_in_file()))?;
+        self.unit().set_drop_in(&drop_in)?;
         write(&self.config_file(), config).map_err(cannot("write", &self.config_file()))
     }
 
     /// The drives that it was configured with, if they were recorded.
     pub(super) fn drives(self) -> Option<Vec<Drive>> {
-        let drop_in = fs::read_to_string(self.drop_in_file()).ok()?;
+        let drop_in = self.unit().drop_in()?;
         serde_json::from_str(drop_in.lines().find_map(|line| line.strip_prefix(DRIVES))?).ok()
     }
 
     /// Starts the service now and at every boot. Returns when the daemon listens.
     pub(super) fn start(self) -> Result<(), Failure> {
-        run("systemctl", ["daemon-reload"])?;
-        self.systemctl("enable")?;
-        self.systemctl("start").map_err(|failure| {
-            let reason = last_error(&self.to_string()).unwrap_or_else(|| failure.line());
-            Failure::failed(format!("{self} did not start: {reason}"))
-        })
-    }
-
-    pub(super) fn stop(self) -> Result<(), Failure> {
-        self.systemctl("stop")
+        self.unit().enable()?;
+        self.unit().start()
     }
 
     /// Stops the service for good. The configuration of the first one stays, as new disks inherit it.
     pub(super) fn remove(self) -> Result<(), Failure> {
-        self.stop()?;
-        self.systemctl("disable")?;
-        delete(&self.drop_in_file())?;
-        if self != Self::First {
-            delete(&self.config_file())?;
-        }
-        run("systemctl", ["daemon-reload"]).map(drop)
-    }
-
-    fn systemctl(self, verb: &str) -> Result<(), Failure> {
-        run("systemctl", [verb, &self.to_string()]).map(drop)
-    }
-
-    fn drop_in_file(self) -> PathBuf {
-        PathBuf::from(format!("/etc/systemd/system/{self}.d/50-torus-disk.conf"))
+        self.unit().remove()?;
+        if self == Self::First { Ok(()) } else { delete(&self.config_file()) }
     }
 }
 

@@ -131,7 +131,7 @@ impl Tenant {
     pub(super) fn advice(&self, erase: &str) -> String {
         match &self.affiliation {
             Affiliation::Member(peer) => format!(
-                "mount the disk in its place and start its service, or give the peer up with \
+                "mount the disk in its place and start its service, or give it up with \
                  'torusctl peer remove {} --force' first",
                 peer.handle()
             ),
@@ -145,9 +145,9 @@ impl Tenant {
 
 impl fmt::Display for Tenant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let peer = self.identity.peer.map_or("a peer".to_owned(), |id| format!("peer {}", id.0));
+        let peer = self.identity.peer.map_or("a disk".to_owned(), |id| format!("disk {}", id.0));
         match &self.affiliation {
-            Affiliation::Member(daemon) => write!(f, "the data of peer {daemon} of this cluster"),
+            Affiliation::Member(daemon) => write!(f, "the data of disk {daemon} of this cluster"),
             Affiliation::Copy(dir) => write!(f, "a copy of the disk in {}", dir.display()),
             Affiliation::Former => write!(f, "the old data of {peer} of this cluster"),
             Affiliation::Foreign(cluster) => {
@@ -195,19 +195,19 @@ pub(super) mod tests {
             &roster,
             identity(9, 7),
             None,
-            expect!["may go: the old data of peer #9 of this cluster"],
+            expect!["may go: the old data of disk #9 of this cluster"],
         );
         check(
             &roster,
             identity(2, 7),
             None,
-            expect!["stays: the data of peer 2 (127.0.0.1:40002) of this cluster"],
+            expect!["stays: the data of disk 2 (127.0.0.1:40002) of this cluster"],
         );
         check(
             &roster,
             identity(9, 8),
             None,
-            expect!["stays: the data of peer #9 of another Torus cluster, #8"],
+            expect!["stays: the data of disk #9 of another Torus cluster, #8"],
         );
     }
 
@@ -217,7 +217,7 @@ pub(super) mod tests {
             &roster(),
             identity(3, 0),
             None,
-            expect!["stays: the data of peer 3 (127.0.0.1:40003) of this cluster"],
+            expect!["stays: the data of disk 3 (127.0.0.1:40003) of this cluster"],
         );
     }
 
@@ -227,19 +227,19 @@ pub(super) mod tests {
             &roster(),
             identity(0, 7),
             None,
-            expect!["stays: the data of a peer of a Torus cluster"],
+            expect!["stays: the data of a disk of a Torus cluster"],
         );
         check(
             &roster(),
             identity(9, 0),
             None,
-            expect!["stays: the data of peer #9 of a Torus cluster"],
+            expect!["stays: the data of disk #9 of a Torus cluster"],
         );
         check(
             &Roster::default(),
             identity(9, 7),
             None,
-            expect!["stays: the data of peer #9 of a Torus cluster"],
+            expect!["stays: the data of disk #9 of a Torus cluster"],
         );
     }
 
@@ -252,7 +252,7 @@ pub(super) mod tests {
             &roster(),
             identity(1, 7),
             Some("/srv/one"),
-            expect!["stays: the data of peer 1 (127.0.0.1:40001) of this cluster"],
+            expect!["stays: the data of disk 1 (127.0.0.1:40001) of this cluster"],
         );
     }
 

@@ -53,7 +53,7 @@ pub(super) async fn run(
         return Ok(reports.remove(0));
     }
     let text =
-        daemons.iter().zip(&reports).map(|(it, report)| format!("Peer {it}\n{}", report.text));
+        daemons.iter().zip(&reports).map(|(it, report)| format!("Disk {it}\n{}", report.text));
     let mut json = reports[0].json.clone();
     json["peers"] = reports.iter().map(|report| report.json.clone()).collect();
     Ok(Report::new(text.collect::<Vec<_>>().join("\n"), json))
@@ -65,7 +65,7 @@ async fn list(
     placer: Option<&Placer>,
 ) -> Result<Report, Failure> {
     let Some(peer) = metadata.peers.iter().find(|peer| Some(peer.id) == daemon.peer()) else {
-        return Err(Failure::new(Code::Unavailable, format!("peer {daemon} has no store yet"))
+        return Err(Failure::new(Code::Unavailable, format!("disk {daemon} is still starting"))
             .with_hint("try again soon"));
     };
     let path = data_path(&metadata.global, std::slice::from_ref(peer));
@@ -80,7 +80,7 @@ async fn list(
             Err(error) => {
                 return Err(Failure::new(
                     Code::Unavailable,
-                    format!("peer {daemon} does not list its blocks: {}", chain(&error)),
+                    format!("disk {daemon} does not list its blocks: {}", chain(&error)),
                 )
                 .with_hint("see 'torusctl peer list'"));
             }

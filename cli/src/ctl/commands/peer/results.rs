@@ -15,8 +15,8 @@ use crate::report::Report;
 pub(super) fn added(result: Added, warnings: Vec<String>) -> Report {
     let Added { peers: added, silent, ring, shortage } = &result;
     let mut text = match &added[..] {
-        [] => "Nothing to add: these peers are members, and store blocks already.\n".to_owned(),
-        added => format!("Added {}: {}\n", count(added.len(), "peer"), names(added)),
+        [] => "Nothing to add: these disks store blocks already.\n".to_owned(),
+        added => format!("Added {}: {}\n", count(added.len(), "disk"), names(added)),
     };
     if !silent.is_empty() {
         text.push_str(&format!("Not added, as they do not answer: {}\n", names(silent)));
@@ -36,12 +36,12 @@ pub(super) fn drained(Drained { peers, ring }: Drained, wait: bool) -> Report {
     let json = PeerResult::Drained { drained: uuids, is_empty: wait, ring: records::ring(&ring) };
     if !wait {
         let text = format!(
-            "The blocks of peer {peers} are moving. Keep it running until 'torusctl peer list' shows \
+            "The blocks of disk {peers} are moving. Keep it running until 'torusctl peer list' shows \
              that it is empty.\n"
         );
         return Report::new(text, json).with_undo(undo);
     }
-    let text = format!("Drained peer {peers}: no blocks are left there.\n{}\n", summary(&ring));
+    let text = format!("Drained disk {peers}: no blocks are left there.\n{}\n", summary(&ring));
     let report = Report::new(text, json).with_undo(undo);
     report.with_next_step("'torusctl peer remove' to remove it for good")
 }
@@ -60,11 +60,11 @@ pub(super) fn removed(result: Removed) -> Report {
         ring: records::ring(&ring),
     };
     let undo = add_again(&peers);
-    let mut text = format!("Removed peer {}.\n{}\n", names(peers), summary(&ring));
+    let mut text = format!("Removed disk {}.\n{}\n", names(peers), summary(&ring));
     let is_needed = !listed.is_empty();
     if is_needed {
         text.push_str(&format!(
-            "Peer {} stays in 'torusctl peer list' until all volumes that were open have been \
+            "Disk {} stays in 'torusctl peer list' until all volumes that were open have been \
              written or closed; repeat the command then.\n",
             names(listed)
         ));
@@ -84,7 +84,7 @@ pub(super) fn removed(result: Removed) -> Report {
     }
     text.extend(
         other_address
-            .map(|address| format!("To do: use another peer, as in torusctl -C {address}\n")),
+            .map(|address| format!("To do: use another daemon, as in torusctl -C {address}\n")),
     );
     Report::new(text, json).with_warnings_in_text(shortage).with_undo(undo)
 }
@@ -92,8 +92,8 @@ pub(super) fn removed(result: Removed) -> Report {
 pub(super) fn verdict(StopCheck { peers, reasons }: StopCheck) -> Report {
     let peers = names(peers);
     let text = match &reasons[..] {
-        [] => format!("Peer {peers} can be stopped: all volumes stay available.\n"),
-        reasons => format!("Do not stop peer {peers} now:\n- {}\n", reasons.join("\n- ")),
+        [] => format!("Disk {peers} can be stopped: all volumes stay available.\n"),
+        reasons => format!("Do not stop disk {peers} now:\n- {}\n", reasons.join("\n- ")),
     };
     let json = PeerResult::Verdict { ok_to_stop: reasons.is_empty(), reasons: &reasons };
     Report { exit_code: (!reasons.is_empty()).into(), ..Report::new(text, json) }
@@ -143,14 +143,14 @@ mod tests {
             )
         };
         expect![[r#"
-            Added 2 peers: 1 (127.0.0.1:40001), 2 (127.0.0.1:40002)
+            Added 2 disks: 1 (127.0.0.1:40001), 2 (127.0.0.1:40002)
             Not added, as they do not answer: 3 (127.0.0.1:40003)
-            Blocks are stored on 2 peers, 2 copies of each.
+            Blocks are stored on 2 disks, 2 copies of each.
         "#]]
         .assert_eq(&report(&peers[..2], &peers[2..]).text);
         expect![[r#"
-            Nothing to add: these peers are members, and store blocks already.
-            Blocks are stored on 2 peers, 2 copies of each.
+            Nothing to add: these disks store blocks already.
+            Blocks are stored on 2 disks, 2 copies of each.
         "#]]
         .assert_eq(&report(&[], &[]).text);
     }

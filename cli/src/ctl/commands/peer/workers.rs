@@ -22,7 +22,7 @@ pub(super) async fn list(cluster: &Cluster, peer: Option<&PeerName>) -> Result<R
     let peers = workers::list(cluster, peer).await?;
     let mut report = Report::new(text(&peers), WorkersResult { peers: &peers });
     if peers.iter().all(|it| it.error.is_some()) {
-        report.failure = Some(Failure::new(Code::Unavailable, "no peer has listed its workers"));
+        report.failure = Some(Failure::new(Code::Unavailable, "no disk has listed its workers"));
     }
     Ok(report)
 }
@@ -40,16 +40,16 @@ pub(super) async fn act(
         _ if done.is_empty() => String::new(),
         WorkerAction::Pause => {
             format!(
-                "Paused the worker {name} on peer {done}. No other peer takes over its work, and the jobs \
-                 that it has started go on. A restart of a peer resumes it.\n"
+                "Paused the worker {name} on disk {done}. No other disk takes over its work, and the jobs \
+                 that it has started go on. A restart of its daemon resumes it.\n"
             )
         }
-        WorkerAction::Resume => format!("Resumed the worker {name} on peer {done}.\n"),
-        WorkerAction::Run => format!("The worker {name} has done its work on peer {done}.\n"),
+        WorkerAction::Resume => format!("Resumed the worker {name} on disk {done}.\n"),
+        WorkerAction::Run => format!("The worker {name} has done its work on disk {done}.\n"),
     };
     let mut report = Report::new(text, WorkersResult { peers: &peers });
     let mut failures = peers.into_iter().filter_map(|PeerWorkers { daemon, error, .. }| {
-        Some(error?.context(format!("worker {name} on peer {daemon}")))
+        Some(error?.context(format!("worker {name} on disk {daemon}")))
     });
     report.failure = failures.next();
     report.text.extend(failures.map(|failure| format!("Failed: {}\n", failure.line())));
@@ -71,10 +71,10 @@ fn text(peers: &[PeerWorkers]) -> String {
         ]
     };
     let rows = peers.iter().flat_map(|peer| peer.workers.iter().map(move |it| row(peer, it)));
-    let mut text = table(&["PEER", "WORKER", "STATE", "?LAST SUCCESS", ">FAILURES", "NOTE"], rows);
+    let mut text = table(&["DISK", "WORKER", "STATE", "?LAST SUCCESS", ">FAILURES", "NOTE"], rows);
     for PeerWorkers { daemon, error, .. } in peers {
         text.extend(
-            error.iter().map(|error| format!("Peer {daemon} is not listed: {}\n", error.line())),
+            error.iter().map(|error| format!("Disk {daemon} is not listed: {}\n", error.line())),
         );
     }
     text

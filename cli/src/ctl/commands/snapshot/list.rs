@@ -100,7 +100,7 @@ fn text(rows: &[Row<'_>], volumes: &[Volume]) -> String {
     };
     let mut heading = vec!["SNAPSHOT", ">SIZE"];
     heading.extend(has_space.then_some(">FREES"));
-    heading.extend(["CREATED", "?>READERS"]);
+    heading.extend(["CREATED", "?>OPEN"]);
     heading.extend(has_protected.then_some("PROTECTED"));
     heading.push("?CLONES");
     table(&heading, rows.iter().map(row))

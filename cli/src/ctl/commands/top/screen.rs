@@ -123,7 +123,7 @@ impl Screen {
             failed => Some(format!("{} more, {failed} of them failed", hidden.len())),
         };
         table(
-            &["PEER", "STATE", "SIZE", "FILL", "SYNC MS"],
+            &["DISK", "STATE", "SIZE", "FILL", "SYNC MS"],
             3 + usize::from(self.is_by_sync),
             peers.iter().copied().zip(names(&peers)).map(row).chain(others.map(|text| vec![text])),
         )

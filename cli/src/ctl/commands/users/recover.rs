@@ -28,7 +28,7 @@ fn authority(data_dir: &Path) -> Result<Arc<Authority>, Failure> {
     let path = data_dir.join("authority.pem");
     let mut all = secret_file::read_authorities(&path).map_err(|error| {
         Failure::failed(format!(
-            "cannot read {}: {error}; run this with sudo on the host of a peer, and name its data directory with \
+            "cannot read {}: {error}; run this with sudo on a host of the cluster, and name its data directory with \
              --data-dir",
             path.display()
         ))

@@ -58,7 +58,7 @@ pub(super) async fn cut_log(cluster: &Cluster, name: &str) -> Result<Report, Fai
     let (name, has_changed) = (&volume.name, losses::cut_log(cluster, &volume).await?);
     let text = match has_changed {
         true => format!(
-            "Volume {name} now opens with the writes that the peers that are up have. Check its data, and \
+            "Volume {name} now opens with the writes that the disks that are up have. Check its data, and \
              then run 'torusctl volume acknowledge-loss {name}'.\n"
         ),
         false => format!("The log of volume {name} is already cut.\n"),

@@ -56,7 +56,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &VolumeSettings) -> Result<
             }
         }
         if let Some(ring) = change.ring().filter(|_| settings.replication.0.is_some()) {
-            text += &format!(" Replication: {}.", volume.copies(ring));
+            text += &format!(" Copies: {}.", volume.copies(ring));
         }
         for (what, groups, new) in &schedules {
             let set = set_schedule(cluster, groups, volume.id, new, start.as_ref()).await?;
@@ -83,7 +83,7 @@ fn with_undo(report: Report, before: &Volume, after: &Volume) -> Report {
         let copies = volume.block_spec.copies().map(|copies| copies.to_string());
         let home = if volume.follows_client() { Some("follow") } else { volume.home_host() };
         [
-            format!(" --replication {}", copies.as_deref().unwrap_or("default")),
+            format!(" --copies {}", copies.as_deref().unwrap_or("default")),
             format!(" --class {}", cell(volume.classes.class.as_ref(), "any")),
             format!(" --home {}", home.unwrap_or("none")),
         ]

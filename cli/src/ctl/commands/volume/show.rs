@@ -152,7 +152,7 @@ fn info_text(volume: &Volume, metadata: &Metadata, space: &Result<Space, Failure
         ("Name", volume.name.clone()),
         ("Size", size::of_volume(volume.size)),
         ("Used", Bytes(metadata.used(volume)).to_string()),
-        ("Replication", volume.copies(&metadata.ring).to_string()),
+        ("Copies", volume.copies(&metadata.ring).to_string()),
         ("In use by", cell(volume.user(), "nobody")),
     ];
     lines.splice(1..1, state_lines(volume, metadata));
@@ -225,7 +225,7 @@ mod tests {
 
     /// What `volume info` prints if the checkpoint cannot be read.
     fn info_of(metadata: &Metadata, index: usize) -> String {
-        let space = Err(Failure::failed("no peer answers"));
+        let space = Err(Failure::failed("no disk answers"));
         info_text(&metadata.volumes[index], metadata, &space)
     }
 
@@ -249,7 +249,7 @@ mod tests {
             Used:         0 B
             Replication:  2
             In use by:    nobody
-            Stored:       unknown (no peer answers)
+            Stored:       unknown (no disk answers)
         "#]]
         .assert_eq(&info_of(&metadata, 0));
     }
@@ -296,14 +296,14 @@ mod tests {
         .assert_eq(&list_text(&metadata.volumes, &metadata));
         expect![[r#"
             Name:         disk
-            State:        unknown (the peers have not counted the blocks since the last change)
+            State:        unknown (its copies have not been counted since the last change)
             Size:         10.0 GiB
             Used:         0 B
             Replication:  2
             In use by:    nobody
             Clones:       copy
             Snapshots:    mon, tue
-            Stored:       unknown (no peer answers)
+            Stored:       unknown (no disk answers)
         "#]]
         .assert_eq(&info_of(&metadata, 0));
         expect![[r#"
@@ -314,7 +314,7 @@ mod tests {
             Replication:  2
             In use by:    nobody
             Clone of:     disk@mon
-            Stored:       unknown (no peer answers)
+            Stored:       unknown (no disk answers)
         "#]]
         .assert_eq(&info_of(&metadata, 1));
     }

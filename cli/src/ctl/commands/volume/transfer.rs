@@ -48,7 +48,7 @@ async fn import_new(
     let mut text = format!("Volume {name} of {} can be used.\n", Bytes(size));
     if !filled {
         text += &format!(
-            "The peers copy the image in the background. It must stay unchanged until 'torusctl \
+            "The cluster copies the image in the background. It must stay unchanged until 'torusctl \
              backup wait {name}' returns.\n"
         );
     }

@@ -32,7 +32,7 @@ pub(super) async fn delete(
             .with_next_step(undo(name)),
         Deleted::ForGood => report("Its space is freed in the background."),
         Deleted::WithoutTrash => report(
-            "Its space is freed in the background. There is no undo until all peers are upgraded.",
+            "Its space is freed in the background. There is no undo until all hosts are upgraded.",
         ),
     })
 }

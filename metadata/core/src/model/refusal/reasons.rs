@@ -112,13 +112,13 @@ reasons! {
     4 SIZE_ZERO "the size" "it must be more than 0"
     5 SIZE_LIMIT "the size" "the maximum is 256 TiB"
     6 BLOCK_SIZE "the block size" "it must be a power of two from 64 KiB to 32 MiB"
-    7 REPLICATION "the replication" "it must be from 1 to 16"
-    8 RING_TWICE "the ring" "it contains a peer twice"
+    7 REPLICATION "the number of copies" "it must be from 1 to 16"
+    8 RING_TWICE "the ring" "it contains a disk twice"
     9 RING_WEIGHT "the ring" "a member's weight is 0"
     10 RING_EMPTY "the ring" "one of type empty cannot have members"
     11 RING_SINGLE "the ring" "one of type single must have exactly one member"
-    12 PEER_ADDRESS "the peer's address" "it must have 1 to 255 characters"
-    13 PEER_ZONE "the peer's zone" "it must not have more than 255 characters"
+    12 PEER_ADDRESS "the disk's address" "it must have 1 to 255 characters"
+    13 PEER_ZONE "the disk's zone" "it must not have more than 255 characters"
     14 SESSION_OWNER "the session's owner" "it must have 1 to 255 characters"
     15 SESSION_TTL "the session's timeout" "it must be between 100 ms and 1 hour"
     16 INODE_COUNT "the number of INode indexes" "it must be from 1 to 65536"
@@ -152,12 +152,12 @@ reasons! {
     44 QUOTA "the size" "the volumes of this client would exceed its --max-size; delete one, or \
                          ask an admin"
     45 QUOTA_COUNT "the volume" "a client can have created at most 1000, including those in the trash"
-    46 PEER_SITE "the peer's description" "its machine may have 255 bytes, and its paths 4096"
+    46 PEER_SITE "the disk's description" "its machine may have 255 bytes, and its paths 4096"
     47 MIRRORED "the change" "a mirror needs the volume or the snapshot; see 'torusctl mirror list'"
     48 COMPRESS_ENCRYPTED "compression" "the volume is encrypted, and the sizes of compressed \
                                          data would reveal its content"
     49 COLD_AFTER "the time until data is cold" "it must be from 10 seconds to 10 years"
-    50 COPIES "the replication" "the cluster has fewer peers that store blocks"
+    50 COPIES "the number of copies" "the cluster has fewer disks that store blocks"
     51 CLUSTER_NAME "the name of the cluster" "it may have up to 63 of A-Z, a-z, 0-9, '.', '_' \
                                                and '-', and must not begin with '.' or '-'"
     52 HOME_OLD_CLIENT "the home" "a client may be too old for homes; let one upgraded client open \

@@ -88,7 +88,7 @@ sub plugindata(@) {
 # All plugins share one namespace for these.
 sub properties(@) {
     return {
-        'torus-class' => { type => 'string', description => 'The class of the peers that store new disks, like ssd.' },
+        'torus-class' => { type => 'string', description => 'The class of the drives that store new disks, like ssd.' },
         'torus-history' => { type => 'string', description => 'How far back new disks can be rewound, like 24h.' },
         'torus-home' => { type => 'string', description => 'The host that has a copy of new disks, follow or none.' },
         'torus-replication' => { type => 'integer', minimum => 1, description => 'The number of copies of new disks.' },

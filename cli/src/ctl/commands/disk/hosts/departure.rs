@@ -6,10 +6,11 @@ use torus_client::text::some_names;
 use torus_client::{Code, Failure};
 use torus_frontend::attach::list::attached;
 
-use super::super::access::Session;
+use super::super::access::{self, Session};
 use super::super::host::Host;
 use super::super::records::{HostLeft, tasks};
-use super::super::{leave, list, open};
+use super::super::service::Service;
+use super::super::{enter, leave, list};
 use super::credentials;
 use crate::ctl::arguments::Loss;
 use crate::ctl::dry_run::DryRun;
@@ -18,17 +19,16 @@ use crate::system::fstab;
 
 pub(super) async fn run(cluster: &Cluster, loss: Loss, dry_run: DryRun) -> Result<Report, Failure> {
     let mut host = Host::read().await?;
-    host.leave_out_unused()?;
-    if host.disks.is_empty() {
+    if host.disks.len() == 1 && !Service::First.is_in_use()? {
         let text = "This host runs no daemon, so it has nothing to leave.\n";
         return Ok(Report::new(text, HostLeft::default()).with_changed(false));
     }
-    let (host, session) = open(cluster, None).await?;
+    let session = enter(&access::connect(cluster, &host, None).await?, &mut host).await?;
     check_unused(&session.cluster).await?;
     let is_alone = is_empty_cluster(&host, &session).await?;
     let check = async |it: &Cluster| match is_alone {
         true => Ok(()),
-        false => leave::check_all(&host, &session.with(it), loss).await,
+        false => leave::check(&session.with(it), &host.disks, loss).await,
     };
     if let Some(report) = dry_run.check(&session.cluster, check).await? {
         return Ok(report);
@@ -36,7 +36,7 @@ pub(super) async fn run(cluster: &Cluster, loss: Loss, dry_run: DryRun) -> Resul
     let (mut to_do, mut are_up) = (Vec::new(), vec![true; host.disks.len()]);
     let mut others = session.cluster.addresses.clone();
     if !is_alone {
-        are_up = leave::remove_all(&host, &session, loss).await?;
+        are_up = leave::remove_peers(&session, &host.disks, loss).await?;
         for (disk, is_up) in host.disks.iter().zip(&are_up) {
             to_do.extend(leave::check_forgotten(&session, disk, *is_up).await?);
         }

@@ -10,6 +10,7 @@ use torus_client::credentials::token::HostTicket;
 use torus_client::metadata::Metadata;
 use torus_client::peer_name::PeerName;
 use torus_client::peers::add;
+use torus_client::peers::rings::USUAL_COPIES;
 use torus_client::size::{Bytes, StoreSize};
 use torus_client::text::count;
 use torus_client::users::console;
@@ -20,16 +21,13 @@ use torus_metadata::{Domains, InitOptions, RingKind};
 use super::super::access::{self, Session};
 use super::super::directory::{self, Content, KEY_FILE, Mount};
 use super::super::host::Host;
-use super::super::open;
-use super::super::plan::{Plan, Target};
+use super::super::plan::{Draft, Plan, Target};
 use super::super::records::{HostAdded, tasks};
+use super::super::{enter, open};
 use super::{address, checks, credentials, ticket};
-use crate::ctl::arguments::{NewDisk, NewHost};
+use crate::ctl::arguments::{BLOCK_SIZE, BLOCK_SPEC, NewDisk, NewHost};
 use crate::report::Report;
 use crate::system::cannot;
-
-/// As for `torusctl init`.
-const BLOCK_SIZE: u32 = 512 << 10;
 
 pub(super) async fn init(arguments: &NewHost) -> Result<Report, Failure> {
     let (mut host, (target, new)) = (read_host().await?, first_disk(arguments)?);
@@ -41,7 +39,7 @@ pub(super) async fn init(arguments: &NewHost) -> Result<Report, Failure> {
     }
     let (host, session) = open(&Cluster::new(&[]), None).await?;
     address::check_same(&host, arguments.address.as_ref())?;
-    let plan = Plan::check(&host, Some(&session), target, &new, None).await?;
+    let plan = Draft::check(&host, Some(&session), target, &new, None).await?.confirm(&new)?;
     let (mut text, mut record) = finish(&plan, &session, to_do).await?;
 
     let ticket = ticket::create(&session.cluster, ticket::VALID).await?;
@@ -67,15 +65,12 @@ pub(super) async fn init(arguments: &NewHost) -> Result<Report, Failure> {
 
 pub(super) async fn join(ticket: &HostTicket, arguments: &NewHost) -> Result<Report, Failure> {
     let (mut host, (target, new)) = (read_host().await?, first_disk(arguments)?);
-    let is_member = host.keys_in_use()?.is_some();
-    let keys = match host.keys_in_use()? {
-        Some(keys) => check_cluster(keys, ticket)?,
-        None => redeem(ticket).await?,
+    let (is_member, keys) = match host.keys_in_use()? {
+        Some(keys) => (true, check_cluster(keys, ticket)?),
+        None => (false, redeem(ticket).await?),
     };
     access::use_keys(&[keys])?;
-    let session = Session::open(&Cluster::new(&ticket.addresses)).await?;
-    host.find_peers(&session.metadata)?;
-    host.check_places()?;
+    let session = enter(&Cluster::new(&ticket.addresses), &mut host).await?;
     let mut to_do = Vec::new();
     if !is_member {
         let given = arguments.address.as_ref();
@@ -83,12 +78,12 @@ pub(super) async fn join(ticket: &HostTicket, arguments: &NewHost) -> Result<Rep
     }
     address::check_same(&host, arguments.address.as_ref())?;
     checks::clock(&session).await?;
-    let plan = Plan::check(&host, Some(&session), target, &new, None).await?;
-    checks::no_stray_daemon(&host, &plan.daemon.dir)?;
-    if plan.daemon.is_new() {
-        checks::port(&session, &plan.daemon.address).await?;
+    let draft = Draft::check(&host, Some(&session), target, &new, None).await?;
+    checks::no_stray_daemon(&host, &draft.daemon().dir)?;
+    if draft.daemon().is_new() {
+        checks::port(&session, &draft.daemon().address).await?;
     }
-    let (text, record) = finish(&plan, &session, to_do).await?;
+    let (text, record) = finish(&draft.confirm(&new)?, &session, to_do).await?;
     Ok(Report::new(text, record).with_next_step("torusctl volume create NAME SIZE"))
 }
 
@@ -108,12 +103,10 @@ fn first_disk(arguments: &NewHost) -> Result<(Target, NewDisk), Failure> {
     let (size, class, wipe, yes) = (*size, class.clone(), *wipe, *yes);
     let mut new = NewDisk { size, class, shared: false, wipe, yes, token_file: None };
     let target = Target::of(&arguments.disk, &new)?;
+    let Target::Directory(dir) = &target else { return Ok((target, new)) };
+    checks::mounted(dir)?;
     let root = Path::new("/");
-    if let Target::Directory(dir) = &target {
-        checks::mounted(dir)?;
-    }
-    if let Target::Directory(dir) = &target
-        && directory::content(dir)? == Content::Unused
+    if directory::content(dir)? == Content::Unused
         && Mount::of(directory::nearest(dir))?.number == Mount::of(root)?.number
     {
         let space = statvfs(root).map_err(|error| cannot("measure", root)(error.into()))?;
@@ -125,14 +118,15 @@ fn first_disk(arguments: &NewHost) -> Result<(Target, NewDisk), Failure> {
 
 /// Starts the first daemon, and makes it a cluster. It stores no blocks yet.
 async fn found(host: &Host, target: Target, new: &NewDisk) -> Result<(), Failure> {
-    let plan = Plan::check(host, None, target, new, None).await?;
-    checks::no_stray_daemon(host, &plan.daemon.dir)?;
+    let draft = Draft::check(host, None, target, new, None).await?;
+    checks::no_stray_daemon(host, &draft.daemon().dir)?;
+    let plan = draft.confirm(new)?;
     plan.start().await?;
     let file = plan.daemon.dir.join(KEY_FILE);
     access::use_keys(&[secret_file::read(&file).map_err(cannot("read", &file))?])?;
     let options = InitOptions {
-        block_size: BLOCK_SIZE,
-        block_spec: "crc".parse()?,
+        block_size: torus_client::checks::cluster(BLOCK_SIZE.parse()?, 1)?,
+        block_spec: BLOCK_SPEC.parse()?,
         replication: 1,
         ring: RingKind::Ketama,
         voters_max: None,
@@ -156,7 +150,10 @@ async fn redeem(ticket: &HostTicket) -> Result<String, Failure> {
                   that 'date' shows the same time there and here";
     let keys = access::redeem(ticket.token, &ticket.addresses, advice).await;
     keys.map_err(|failure| match failure.code() {
-        Code::Forbidden => failure.with_hint("get a new ticket there with 'torusctl host ticket'"),
+        Code::Forbidden => {
+            Failure::new(Code::Forbidden, "the ticket is wrong, used up, revoked or expired")
+                .with_hint("run 'torusctl host ticket' on a host of the cluster")
+        }
         _ => failure,
     })
 }
@@ -180,7 +177,7 @@ async fn finish(
 
     let metadata = Metadata::without_volumes(cluster).await?;
     let (ring, replication) = (&added.ring, added.ring.replication);
-    let hosts = Domains::of(ring).hosts(&Vec::from_iter(ring.members.iter().map(|it| it.peer)));
+    let hosts = Domains::of(ring).all_hosts();
     let peer = metadata.peers.iter().rfind(|peer| peer.address == daemon.address.as_str());
     let size = peer.map_or(0, |it| it.size_blocks * u64::from(metadata.global.block_size));
     let host = daemon.address.host().to_owned();
@@ -191,9 +188,9 @@ async fn finish(
         count(hosts, "host"),
         count(replication, "copy"),
     );
-    let possible = hosts.min(3);
+    let possible = hosts.min(USUAL_COPIES as usize);
     to_do.extend(added.shortage.clone().or_else(|| {
-        let task = format!("run 'torusctl ring set-replication {possible}' for {possible} copies");
+        let task = format!("run 'torusctl cluster set copies {possible}' for {possible} copies");
         ((replication as usize) < possible).then_some(task)
     }));
     if metadata.group.members.len() == 2 {

@@ -98,7 +98,7 @@ impl Format {
     pub(super) async fn undo(&self) -> Result<(), Failure> {
         let point = self.point();
         for disk in Host::read().await?.disks.iter().filter(|disk| disk.dir == point) {
-            if disk.service.is_enabled()? {
+            if disk.service.unit().is_enabled()? {
                 return Ok(());
             }
         }

@@ -157,7 +157,7 @@ impl fmt::Display for Obstacle {
             Self::Unreadable { part, reason } => {
                 write!(
                     f,
-                    "{} may have the data of a peer, but cannot be searched ({reason})",
+                    "{} may have data of Torus, but cannot be searched ({reason})",
                     part.display()
                 )
             }

@@ -29,7 +29,7 @@ impl Space {
             Ok::<_, Failure>((usage, connection))
         };
         let (usage, connection) = timeout(TIMEOUT, reading).await.map_err(|_| {
-            Failure::new(Code::Unavailable, "the peers that store its checkpoint do not answer")
+            Failure::new(Code::Unavailable, "the disks that store its checkpoint do not answer")
         })??;
         Ok(Self { volume: usage, snapshots: snapshot_space(&connection.services, volume).await? })
     }

@@ -85,10 +85,10 @@ impl Operator<'_> {
                 }
                 return Ok(self.nodes() != before);
             }
-            ["ring", "set-replication", copies] => {
+            ["cluster", "set", "copies", copies] => {
                 Vec::from_iter(copies.parse().ok().map(Order::Copies))
             }
-            ["volume", "set", name, "--replication", copies] => {
+            ["volume", "set", name, "--copies", copies] => {
                 let volume = self.court.site.volume(name).await?.id;
                 let copies = copies.parse().map_err(line)?;
                 vec![Order::Set(volume, VolumeSetting::Copies(Some(copies)))]
