@@ -55,7 +55,8 @@ To attach a volume at boot: sudo systemctl enable --now torusblk@disk";
 const MOUNT_EXAMPLES: &str = "\
 Examples:
   sudo torusblk mount data /srv/data
-  sudo torusblk mount data@monday /mnt/monday
+  sudo torusblk mount data@before-upgrade /mnt/old
+  sudo torusblk mount 'data@yesterday 23:50' /mnt/old
   sudo torusblk unmount /srv/data
 
 It finds the cluster, the credentials and keys as the services do, in /etc/default/torus.";

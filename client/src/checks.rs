@@ -150,8 +150,8 @@ mod tests {
     #[test]
     fn bad_settings_are_refused() {
         let refusal = |size: &str, copies| cluster(size.parse().unwrap(), copies).unwrap_err();
-        expect!["block size 512000, replication 2: the block size is not valid: it must be a power of two from 64 KiB to 32 MiB"].assert_eq(&refusal("500KiB", 2).line());
-        expect!["block size 8589934592, replication 2: the block size is not valid: it must be a power of two from 64 KiB to 32 MiB"].assert_eq(&refusal("8GiB", 2).line());
-        expect!["block size 524288, replication 0: the replication is not valid: it must be from 1 to 16"].assert_eq(&refusal("512KiB", 0).line());
+        expect!["block size 512000, 2 copies: the block size is not valid: it must be a power of two from 64 KiB to 32 MiB"].assert_eq(&refusal("500KiB", 2).line());
+        expect!["block size 8589934592, 2 copies: the block size is not valid: it must be a power of two from 64 KiB to 32 MiB"].assert_eq(&refusal("8GiB", 2).line());
+        expect!["block size 524288, 0 copies: the number of copies is not valid: it must be from 1 to 16"].assert_eq(&refusal("512KiB", 0).line());
     }
 }

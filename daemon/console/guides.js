@@ -122,15 +122,12 @@ function replace(cluster, id) {
   const hasFailed = act.hasFailed(old);
   // A host whose only disk is dead may know no other host.
   const other = cluster.peers.find((/** @type {Row} */ it) => it.state === 'up');
-  const command = [
-    ...(old ? ['disk', 'replace', old.address, 'DEVICE', hasFailed && '--force'] : ['disk', 'add', 'DEVICE']),
-    ...(!other || cluster.peers.some((/** @type {Row} */ it) => it.host === host && it.state === 'up')
-      ? []
-      : ['-C', other.address]),
-  ];
+  const isAlone = other && !cluster.peers.some((/** @type {Row} */ it) => it.host === host && it.state === 'up');
+  const onHost = (/** @type {import('./dialog.js').Words} */ words) =>
+    shell(`sudo ${commandLine([...words, ...(isAlone ? ['-C', other.address] : [])])}`);
   return {
     title: `Replace disk ${id} on ${host}`,
-    end: 'The new disk has taken over. The old one still has the key of the cluster, so erase it before you dispose of it.',
+    end: 'The new disk has taken over. The old one still has the key of the cluster, so erase or destroy it.',
     steps: [
       [
         'Check that other disks have its data',
@@ -145,12 +142,13 @@ function replace(cluster, id) {
         hasSuccessor || joined.some(own),
         text(
           hasFailed
-            ? 'This shows the service and the serial number of the old disk. Stop that service, swap the drives, and look up the new device:'
+            ? `Run this on ${host}. It shows the serial number and the service of the old disk, and the unused devices. ` +
+                'If you swap the drives while the host runs, first stop that service with sudo systemctl stop SERVICE.'
             : 'Leave the old one in place while it works, so that no copy is missing meanwhile. Look up the new device:',
         ),
-        shell('sudo torusctl disk list'),
-        text('Then use it for DEVICE:'),
-        shell(`sudo ${commandLine(command)}`),
+        onHost(['disk', 'list']),
+        text('Then use it for DEVICE', hasFailed && '. With --force, the data comes from the other copies', ':'),
+        onHost(old ? ['disk', 'replace', old.address, 'DEVICE', hasFailed && '--force'] : ['disk', 'add', 'DEVICE']),
         offers(cluster.peers),
       ],
       [

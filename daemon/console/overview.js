@@ -62,7 +62,7 @@ function figures({ summary, volumes }) {
     facts([
       ['Free for volumes', withNote(bytes(summary.free), `of ${bytes(summary.usable)}${outlook(summary.days_left)}`)],
       [
-        'Hosts that may fail',
+        'Hosts it can do without',
         withNote(
           `${summary.hosts.may_fail} of ${summary.hosts.count}`,
           `${summary.up} of ${count(summary.count, 'disk')} up`,

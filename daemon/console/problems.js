@@ -49,19 +49,21 @@ function consequence(cluster, { code }) {
   if (stopped.length === 1) return `Volume ${stopped[0].name} does not work.`;
   if (stopped.length) return `${stopped.length} of ${count(all.length, 'volume')} do not work.`;
   if (all.some(it => it.state === 'unknown')) return 'It is not known yet whether all volumes work.';
-  if (all.length) return 'All volumes still work.';
+  if (all.length) return 'All volumes still work, and no data is lost.';
 }
 
 /** @type {(cluster: Row, problem: Row) => string} */
 const title = (cluster, problem) => [consequence(cluster, problem), parts(problem)[0]].filter(Boolean).join(' ');
+
+/** @type {(cluster: Row, problem: Row) => Row | undefined} */
+const diskOf = ({ peers }, { subject }) => peers?.find((/** @type {Row} */ it) => String(it.id) === subject && it.size);
 
 /**
  * The view in which something can be done.
  * @type {(cluster: Row, problem: Row) => [text: string, href: string] | undefined}
  */
 function remedy(cluster, { code, subject, hosts, volumes }) {
-  const peer = cluster.peers?.find((/** @type {Row} */ it) => String(it.id) === subject && it.size);
-  if (peer && ['store-failed', 'disk-slow'].includes(code))
+  if (diskOf(cluster, { subject }) && ['store-failed', 'disk-slow'].includes(code))
     return ['Replace the disk', href(['hosts', 'replace', subject])];
   if (isAboutSpace({ code })) return ['Add a disk or a host', href(['hosts', 'add'])];
   if (hosts.length) return [`Show ${hosts[0]}`, href(['hosts'], { q: hosts[0] })];
@@ -93,6 +95,9 @@ export function problemCard(cluster, problem) {
         badge(severity, severity),
         since_ms && element('time', { title: time(since_ms) }, `for ${span(now() - since_ms)}`),
         volumes.length > 0 && element('span', {}, 'affects ', all || commas(volumes.map(volumeLink))),
+        problem.code === 'peer-down' &&
+          diskOf(cluster, problem) &&
+          link('Is the disk dead? Replace it', ['hosts', 'replace', problem.subject]),
         isAboutSpace(problem) && link('See what takes the space', ['volumes'], { 'volumes-by': '-Used' }),
       ),
     ),

@@ -12,6 +12,7 @@ use std::process::Command;
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::name::Source;
+use torus_client::volumes::snapshots::second_of;
 use torus_client::{Code, Failure};
 use torus_frontend::attach::detach;
 use torus_frontend::attach::list::{Attached, attached};
@@ -37,7 +38,16 @@ pub(super) async fn mount(
     }
     match source {
         Source::Volume(name) => mount_volume(cluster, name, folder).await,
-        Source::Snapshot(_) => mount_snapshot(&source.to_string(), folder).await,
+        Source::Snapshot(name) => {
+            // This says more about a wrong time than the process that attaches it.
+            let volume = cluster.volume(&name.volume).await?;
+            let warnings = match volume.snapshots.iter().any(|it| it.name == name.snapshot) {
+                true => Vec::new(),
+                false => second_of(&volume, name)?.warnings,
+            };
+            let text = mount_snapshot(&source.to_string(), folder).await?;
+            Ok(warnings.iter().fold(text, |text, it| format!("{text}Warning: {}\n", it.sentence())))
+        }
     }
 }
 
@@ -177,7 +187,10 @@ pub(super) async fn unmount(target: &str) -> Result<String, Failure> {
         set_immutable(point, false);
         fstab::remove(point)?;
     }
-    if matches!(name.parse()?, Source::Volume(_)) && service::check_installed().is_ok() {
+    if let Source::Snapshot(_) = name.parse()? {
+        return Ok(format!("{name} is no longer mounted. The mount has changed nothing.\n"));
+    }
+    if service::check_installed().is_ok() {
         service::of(name).remove()?;
     }
     Ok(format!("{name} is no longer mounted on this host. It keeps its data.\n"))

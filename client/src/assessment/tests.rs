@@ -52,16 +52,16 @@ fn peers_that_are_down_are_no_places_for_the_copies_of_one_that_leaves() {
         &evidence(3, "a* b* c* d! e!", &[]),
         1,
         expect![[r#"
-        LoseCopies: without the peers that are down, blocks have 3 copies, and 2 peers would be left; first start peer 4 (d:40004), 5 (e:40005)
-    "#]],
+            LoseCopies: without the disks that are down, blocks have 3 copies, and 2 disks would be left; first start disk 4 (d:40004), 5 (e:40005)
+        "#]],
     );
     check_departure(
         &evidence(3, "a* b* c! d! e*0", &[]),
         1,
         expect![[r#"
-        never: this would stop volume db: writes need 2 hosts, and 1 would be up; first start peer 3 (c:40003), 4 (d:40004)
-        LoseCopies: without the peers that are down, blocks have 2 copies, and 1 peer would be left; first start peer 3 (c:40003), 4 (d:40004)
-    "#]],
+            never: this would stop volume db: writes need 2 hosts, and 1 would be up; first start disk 3 (c:40003), 4 (d:40004)
+            LoseCopies: without the disks that are down, blocks have 2 copies, and 1 disk would be left; first start disk 3 (c:40003), 4 (d:40004)
+        "#]],
     );
 }
 
@@ -72,18 +72,18 @@ fn force_gives_up_a_peer_that_is_down_but_not_the_wrong_one() {
         &evidence,
         3,
         expect![[r#"
-        LoseCopies: peer 3 (c:40003) does not answer, so its blocks cannot be moved; start it, or if it is gone for good, run 'torusctl peer remove c:40003 --force'
-        LoseCopies: blocks have 3 copies, and 2 peers would be left; add a peer first, or lower the number of copies with 'torusctl ring set-replication'
-    "#]],
+            LoseCopies: disk 3 (c:40003) does not answer, so its blocks cannot be moved; start it, or if it is gone for good, run 'torusctl peer remove c:40003 --force'
+            LoseCopies: blocks have 3 copies, and 2 disks would be left; add a disk first, or lower the number of copies with 'torusctl cluster set copies'
+        "#]],
     );
     check_departure(
         &evidence,
         2,
         expect![[r#"
-        LoseCopies: blocks have 3 copies, and 2 peers would be left; add a peer first, or lower the number of copies with 'torusctl ring set-replication'
-        never: this would stop volume db: writes need 2 hosts, and 1 would be up; first start peer 3 (c:40003)
-        LoseCopies: without the peers that are down, blocks have 2 copies, and 1 peer would be left; first start peer 3 (c:40003)
-    "#]],
+            LoseCopies: blocks have 3 copies, and 2 disks would be left; add a disk first, or lower the number of copies with 'torusctl cluster set copies'
+            never: this would stop volume db: writes need 2 hosts, and 1 would be up; first start disk 3 (c:40003)
+            LoseCopies: without the disks that are down, blocks have 2 copies, and 1 disk would be left; first start disk 3 (c:40003)
+        "#]],
     );
 }
 
@@ -93,8 +93,8 @@ fn announced_hosts_count_as_down() {
         &evidence(3, "a* b* c* d", &["c", "d"]),
         1,
         expect![[r#"
-        never: this would stop volume db once the peers that are sick or in maintenance go down: writes need 2 hosts, and 1 would be up; first wait until host c, d has left maintenance
-    "#]],
+            never: this would stop volume db once the disks that are sick or in maintenance go down: writes need 2 hosts, and 1 would be up; first wait until host c, d has left maintenance
+        "#]],
     );
 }
 
@@ -107,8 +107,8 @@ fn more_copies_must_not_need_more_hosts_than_are_up() {
         &evidence,
         &Effect { ring: Some(ring), ..Effect::default() },
         expect![[r#"
-        never: this would stop volume db: writes need 2 hosts, and 1 would be up; first start peer 2 (b:40002), 3 (c:40003)
-    "#]],
+            never: this would stop volume db: writes need 2 hosts, and 1 would be up; first start disk 2 (b:40002), 3 (c:40003)
+        "#]],
     );
 }
 
@@ -123,8 +123,8 @@ fn new_voters_must_have_a_majority_that_runs_and_stays() {
         &evidence(2, "a* b*! c*0", &[]),
         &voters(&[1, 2]),
         expect![[r#"
-        never: this would stop the metadata, and with it all volumes: it needs 2 running voters, and 1 would be left; first start peer 2 (b:40002)
-    "#]],
+            never: this would stop the metadata, and with it all volumes: it needs 2 running voters, and 1 would be left; first start disk 2 (b:40002)
+        "#]],
     );
     check(
         &evidence(2, "a* b* c*0", &["b"]),

@@ -5,7 +5,6 @@ pub(crate) mod destination;
 use std::error::Error;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::slice;
 use std::time::Duration;
 
 use clap::Args;
@@ -24,9 +23,9 @@ use crate::stream::{Header, Moment};
 use crate::transfer::Format;
 use crate::transfer::output_file::{NewFile, OutputPath};
 use crate::volumes::content::{self, Tally};
-use crate::volumes::history;
 use crate::volumes::opening::{abandon, interrupted, maintain, open_snapshot};
-use crate::volumes::snapshots::no_snapshot;
+use crate::volumes::snapshots::second_of;
+use crate::volumes::warning::Warned;
 use crate::{Code, Failure};
 
 /// How often to check that the volume is still ours.
@@ -210,11 +209,8 @@ fn moment(
             Some(it.id),
         ));
     }
-    let second = history::second_named(volume, &name.snapshot).ok_or_else(|| no_snapshot(name))?;
-    history::check(slice::from_ref(volume), second)?
-        .warnings
-        .into_iter()
-        .for_each(|it| observer.warn_of(it));
+    let Warned { value: second, warnings } = second_of(volume, name)?;
+    warnings.into_iter().for_each(|it| observer.warn_of(it));
     Ok((Moment { name: String::new(), created_ms: second.ms(), size: 0 }, None))
 }
 

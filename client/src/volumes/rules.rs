@@ -466,7 +466,7 @@ mod tests {
             "crc",
             "2+2",
             expect![
-                "copies-weaker-than-code: the volume survives less than its code does, as its new data and its checkpoints have only 2 copies; raise its replication to 3."
+                "copies-weaker-than-code: the volume survives less than its code does, as its new data and its checkpoints have only 2 copies; raise its copies to 3."
             ],
         );
         check(

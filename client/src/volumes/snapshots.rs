@@ -41,7 +41,13 @@ pub(super) fn find_in<'a>(
     all.find(|it| it.name == name.snapshot).ok_or_else(|| no_snapshot(name))
 }
 
-pub(crate) fn no_snapshot(name: &SnapshotName) -> Failure {
+/// The second that a name stands for, if no snapshot has it. Fails unless the history covers that.
+pub fn second_of(volume: &Volume, name: &SnapshotName) -> Result<Warned<Second>, Failure> {
+    let second = history::second_named(volume, &name.snapshot).ok_or_else(|| no_snapshot(name))?;
+    Ok(Warned::new(second, history::check(slice::from_ref(volume), second)?.warnings))
+}
+
+pub(super) fn no_snapshot(name: &SnapshotName) -> Failure {
     let volume = &name.volume;
     // No snapshot has a colon in its name.
     let hint = match (name.snapshot.contains(':'), name.snapshot.parse::<Second>()) {

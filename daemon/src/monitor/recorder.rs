@@ -214,7 +214,7 @@ impl Recorder<'_> {
         if votes(self.monitor, client).await? {
             let address = &self.monitor.address;
             let message = format!(
-                "the daemon at {address} could not reach a majority until {}",
+                "the daemon at {address} could not reach most other hosts until {}; that loses no data",
                 utc(now_ms())
             );
             let (kind, subject) = ("majority-lost".to_owned(), format!("member at {address}"));

@@ -291,7 +291,7 @@ fn nonsense_is_named() {
     check(
         "init --replication many",
         expect![
-            "error: invalid value 'many' for '--replication <COPIES>': invalid digit found in string"
+            "error: invalid value 'many' for '--copies <COPIES>': invalid digit found in string"
         ],
     );
     check(

@@ -5,19 +5,19 @@ mod convert;
 mod create;
 mod history;
 mod losses;
+mod resize;
 mod set;
 mod show;
 mod transfer;
 mod trash;
 
 use std::path::Path;
-use std::time::Duration;
 
 use torus_client::cluster::Cluster;
 use torus_client::records::volumes::VolumeResult;
-use torus_client::size::{self, Bytes, NewSize, Rounding};
+use torus_client::size::NewSize;
 use torus_client::volumes::history::chart::Extent;
-use torus_client::volumes::operations::{self, Shrinking};
+use torus_client::volumes::operations;
 use torus_client::volumes::warning::{Warned, WarningCode};
 use torus_client::volumes::{changes, selection};
 use torus_client::{Failure, checks};
@@ -70,7 +70,7 @@ pub(super) async fn run(cluster: &Cluster, command: &VolumeCommand) -> Result<Re
             let (names, size) = names_and_size(words)?;
             let job = async |volume: &Volume| {
                 let size = size.applied_to(volume.size);
-                resize(cluster, volume, size, *rounding, *discard, limit.timeout).await
+                resize::resize(cluster, volume, size, *rounding, *discard, limit.timeout).await
             };
             batch.each("resize", names, &batch.volumes(cluster, names).await?, job).await
         }
@@ -161,32 +161,4 @@ fn names_and_size(words: &[String]) -> Result<(&[String], NewSize), Failure> {
     let size: NewSize = size.parse().map_err(Failure::usage)?;
     checks::volume_size(size.applied_to(0))?;
     Ok((names, size))
-}
-
-async fn resize(
-    cluster: &Cluster,
-    volume: &Volume,
-    size: Bytes,
-    rounding: Rounding,
-    discard: bool,
-    limit: Duration,
-) -> Result<Report, Failure> {
-    let (name, former) = (&volume.name, volume.size);
-    let shrinking = if discard { Shrinking::Discard } else { Shrinking::IfUnused };
-    let resized =
-        operations::resize(cluster, volume, size, rounding, shrinking, limit, &Progress::idle())
-            .await?;
-    let size = resized.value.size;
-    let text = format!(
-        "Resized volume {name} from {} to {}. NBD clients see the new size when they reconnect.\n",
-        size::of_volume(former),
-        size::of_volume(size),
-    );
-    let mut report = Report::new(text, VolumeResult::Resized { name, size, former_size: former });
-    if size > former {
-        report = report.with_next_step(format!(
-            "grow its file system, as with 'sudo resize2fs /dev/torus/{name}'"
-        ));
-    }
-    Ok(report.with_changed(size != former).with_warnings(resized.warnings))
 }

@@ -20,7 +20,7 @@ const REBOOT_MS: u64 = 600_000;
 
 const HAS_DAMAGED_METADATA: &str = "has damaged metadata, and gets it again when most other disks with a vote \
     are up: start them; if they are lost, see 'torusctl recover --help'";
-const HAS_OLDER_METADATA: &str = "has older metadata than before, as if its disk was restored, and counts as \
+const HAS_OLDER_METADATA: &str = "has older metadata than before, as if it was restored, and counts as \
     down until all other disks with a vote are up: start them, or remove those that are lost";
 
 /// A daemon and how it is.
@@ -29,6 +29,7 @@ struct Seen<'a> {
     state: &'a State,
     disk: Option<String>,
     has_left: bool,
+    only_votes: bool,
 }
 
 /// Members that do not answer, if nothing else is known about them.
@@ -38,6 +39,7 @@ pub(super) fn of_members(group: &Group) -> Vec<Problem> {
         state: &it.state,
         disk: None,
         has_left: false,
+        only_votes: false,
     });
     of_all(group, None, &[], &seen.collect::<Vec<_>>())
 }
@@ -52,6 +54,7 @@ pub(super) fn of_peers(
         state: &row.state,
         disk: row.disk(),
         has_left: row.has_left(),
+        only_votes: !row.stores_blocks(),
     });
     of_all(group, Some(store), verdicts, &seen.collect::<Vec<_>>())
 }
@@ -151,11 +154,9 @@ fn of_member(
         State::Unreachable if !member.resolves => ProblemCode::PeerUnreachable.problem(format!(
             "{name} is up, but its name does not resolve on this host: check DNS or /etc/hosts"
         )),
-        State::Starting | State::Isolated if member.is_exhausted => {
-            ProblemCode::PeerDown.problem(format!(
-                "{name} counts as down until it can store metadata: free some space on its disk"
-            ))
-        }
+        State::Starting | State::Isolated if member.is_exhausted => ProblemCode::PeerDown.problem(
+            format!("{name} counts as down until it can store metadata: free some space there"),
+        ),
         State::Failed => {
             files::irreplaceable(name, handle, member.files.irreplaceable.as_ref()?, may_remove)
         }
@@ -189,6 +190,7 @@ fn needs_absent_peers(store: &Store, verdicts: &[(&Volume, VolumeHealth)]) -> bo
 fn name_of(seen: &Seen<'_>) -> String {
     match seen.disk.as_ref().filter(|_| matches!(seen.state, State::Failed | State::Slow)) {
         Some(disk) => format!("disk {} at {disk}", seen.daemon),
+        None if seen.only_votes => format!("daemon {}", seen.daemon),
         None => format!("disk {}", seen.daemon),
     }
 }

@@ -112,7 +112,9 @@ fn of_members(group: &Group) -> Vec<Problem> {
             let task = "free some space there";
             add(
                 ProblemCode::MetadataDiskFull,
-                format!("the metadata disk of {name} is full, so it accepts no changes: {task}"),
+                format!(
+                    "{name} has no space left for the metadata, so it accepts no changes: {task}"
+                ),
             );
         } else if let Some(unsaved) = member.unsaved.filter(|it| *it > 4 * member.snapshot_after) {
             add(
@@ -124,7 +126,7 @@ fn of_members(group: &Group) -> Vec<Problem> {
             );
         }
         if let Some(lag) = member.lag.filter(|lag| member.state == State::Up && *lag > LAG_MAX) {
-            let task = "check its disk and its network";
+            let task = "check its hardware and its network";
             add(ProblemCode::PeerBehind, format!("{name} is {lag} log entries behind: {task}"));
         }
         if member.is_late && member.state == State::Up && group.has_quorum() {

@@ -38,7 +38,7 @@ fn an_empty_ring_stores_nothing() {
     store.metadata.ring.members.clear();
     store.peers.peers[0].member = false;
     let found = find(&example(&[true, true, true]), Some(&store));
-    expect!["no-storage: no peer stores blocks: run 'torusctl peer add --all-peers'"]
+    expect!["no-storage: no disk stores blocks: run 'torusctl peer add --all-peers'"]
         .assert_eq(&lines(&found));
 }
 
@@ -48,10 +48,10 @@ fn a_ring_with_too_few_peers_has_too_few_copies() {
     store.metadata.volumes.clear();
     let found = find(&example(&[true, false, false]), Some(&store));
     expect![[r#"
-        no-quorum: the leader has no majority: start peers until 2 of 2 voters are up; if they are gone for good, see 'torusctl recover --help'
-        too-few-peers: 2 copies of each block need 2 peers, but 1 peer can store them: add peers, or run 'torusctl ring set-replication 1'
-        peer-down: peer 2 (127.0.0.1:40002) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40002 --force'
-        peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'"#]].assert_eq(&lines(&found));
+        no-quorum: too few hosts are up to change the metadata: start hosts until 2 of the 2 disks with a vote are up; if they are gone for good, see 'torusctl recover --help'
+        too-few-peers: 2 copies of each block need 2 disks, but 1 disk can store them: add disks, or run 'torusctl cluster set copies 1'
+        peer-down: disk 2 (127.0.0.1:40002) is down: start it, or check its hardware and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40002 --force'
+        peer-down: disk 3 (127.0.0.1:40003) is down: start it, or check its hardware and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'"#]].assert_eq(&lines(&found));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn volumes_cannot_be_written_when_most_peers_are_down() {
 
     store.peers.peers[2].state = State::Failed;
     let message = &find(&example(&[true, true, true]), Some(&store))[0].message;
-    let advice = ": start peer 2 (127.0.0.1:40002); check the disk of peer 3 (127.0.0.1:40003)";
+    let advice = ": start disk 2 (127.0.0.1:40002); check disk 3 (127.0.0.1:40003)";
     assert!(message.ends_with(advice), "{message}");
 }
 
@@ -76,10 +76,10 @@ fn peers_that_leave_are_no_reason_to_worry() {
     found.extend(find(&group, Some(&store)));
     assert_eq!(Severity::of(&found), Severity::Notice);
     expect![[r#"
-        peer-draining: peer 3 (127.0.0.1:40003) is being drained: keep it running until its last 5.0 GiB have moved, or undo that with 'torusctl peer add 127.0.0.1:40003'
-        overprovisioned: the volumes can grow to 20.0 GiB, and the peers have room for 19.0 GiB: add disks before they are full
-        peer-unused: peer 3 (127.0.0.1:40003) stores no blocks: run 'torusctl peer add 127.0.0.1:40003' to use it
-        overprovisioned: the volumes can grow to 20.0 GiB, and the peers have room for 19.0 GiB: add disks before they are full"#]].assert_eq(&lines(&found));
+        peer-draining: disk 3 (127.0.0.1:40003) is being drained: keep it running until its last 5.0 GiB have moved, or undo that with 'torusctl peer add 127.0.0.1:40003'
+        overprovisioned: the volumes can grow to 20.0 GiB, and the disks have room for 19.0 GiB: add disks before they are full
+        peer-unused: disk 3 (127.0.0.1:40003) stores no blocks: run 'torusctl peer add 127.0.0.1:40003' to use it
+        overprovisioned: the volumes can grow to 20.0 GiB, and the disks have room for 19.0 GiB: add disks before they are full"#]].assert_eq(&lines(&found));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn clocks_that_differ_are_told() {
     check(
         [0, 14400, 0, 0],
         expect![
-            "clock-wrong: the clock of peer 2 (127.0.0.1:40002) says 2027-01-25T08:00:00Z, and others 2027-01-15T08:00:00Z: correct the wrong one, as tokens and credentials expire too early or too late until then"
+            "clock-wrong: the clock of disk 2 (127.0.0.1:40002) says 2027-01-25T08:00:00Z, and others 2027-01-15T08:00:00Z: correct the wrong one, as tokens and credentials expire too early or too late until then"
         ],
     );
     check(
@@ -126,9 +126,9 @@ fn stores_that_fill_up_are_told() {
         ---
 
         ---
-        peer-nearly-full: the store of peer 1 (127.0.0.1:40001) is nearly full (91%), and will soon take no new data: add a disk to its host, start it with a larger --size, or delete volumes and snapshots
+        peer-nearly-full: disk 1 (127.0.0.1:40001) is nearly full (91%), and will soon take no new data: add a disk to its host, start it with a larger --size, or delete volumes and snapshots
         ---
-        peer-full: the store of peer 1 (127.0.0.1:40001) is full (96%), so it takes no new data: add a disk to its host, start it with a larger --size, or delete volumes and snapshots"#]].assert_eq(&shares.join("\n---\n"));
+        peer-full: disk 1 (127.0.0.1:40001) is full (96%), so it takes no new data: add a disk to its host, start it with a larger --size, or delete volumes and snapshots"#]].assert_eq(&shares.join("\n---\n"));
     store.peers.peers[0].used = Some(0);
     store.metadata.volumes =
         vec![volume(1, name, None), volume(2, name, Some("torusctl on host-1"))];
@@ -144,7 +144,7 @@ fn during_an_upgrade_the_peers_name_damaged_volumes() {
         let work = store.peers.peers[row].work.as_mut().unwrap();
         (work.damaged_volume, work.damaged_blocks) = (Some(volume), blocks);
     }
-    expect!["data-damaged: volume disk is unavailable, as no peer that is up has an intact copy of some blocks: restore the data from a backup; 'torusctl scrub --volume disk' says which bytes"].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
+    expect!["data-damaged: volume disk is unavailable, as no disk that is up has an intact copy of some blocks: restore the data from a backup; 'torusctl scrub --volume disk' says which bytes"].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn two_daemons_need_a_third_vote() {
 fn volumes_that_can_outgrow_the_peers_are_told() {
     let mut store = store(&[1, 2, 3], &[1, 2, 3]);
     store.metadata.volumes[0].size = 1 << 40;
-    expect!["overprovisioned: the volumes can grow to 1.0 TiB, and the peers have room for 28.5 GiB: add disks before they are full"].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
+    expect!["overprovisioned: the volumes can grow to 1.0 TiB, and the disks have room for 28.5 GiB: add disks before they are full"].assert_eq(&lines(&find(&example(&[true, true, true]), Some(&store))));
 }
 
 #[test]
@@ -171,12 +171,12 @@ fn a_voter_without_room_for_entries_is_not_part_of_the_majority() {
     group.members[2].role = Role::Voter;
     group.members[2].is_exhausted = true;
     assert_eq!(find(&group, None), []);
-    assert_eq!(group.quorum(), "Metadata  3 voters, none may fail\n");
+    assert_eq!(group.quorum(), "Metadata  3 copies, none may fail\n");
     group.members[1].state = State::Down;
-    assert_eq!(group.quorum(), "Metadata  3 voters, 2 up: no majority has free space\n");
+    assert_eq!(group.quorum(), "Metadata  3 copies, 2 up: no majority has free space\n");
     expect![[r#"
-        no-quorum: too few voters have room for metadata, so nothing can be changed: free some space on the full metadata disks, or start the voters that are down
-        peer-down: peer 2 (127.0.0.1:40002) is down: start it, or check its disk and its network"#]]
+        no-quorum: too few hosts have room for metadata, so nothing can be changed: free some space on the full metadata disks, or start the hosts that are down
+        peer-down: disk 2 (127.0.0.1:40002) is down: start it, or check its hardware and its network"#]]
     .assert_eq(&lines(&find(&group, None)));
 }
 
@@ -200,8 +200,8 @@ fn slow_disks_are_blamed_only_if_an_election_needs_them() {
     group.members[2].slow_vote_ms = Some(450);
     found.extend(find(&group, None));
     expect![[r#"
-        no-leader: the metadata has no leader, so nothing can be changed: one is being elected; try again in a few seconds; if this persists, see 'torusctl network'
-        no-leader: the metadata has no leader, so nothing can be changed: disks may be too slow for an election, as a sync takes 310 ms on peer 1 (127.0.0.1:40001), 450 ms on peer 3 (127.0.0.1:40003); if this persists, take other load off these disks"#]]
+        no-leader: too few hosts agree on the metadata, so nothing can be changed: one is being elected; try again in a few seconds; if this persists, see 'torusctl network'
+        no-leader: too few hosts agree on the metadata, so nothing can be changed: disks may be too slow for an election, as a sync takes 310 ms on disk 1 (127.0.0.1:40001), 450 ms on disk 3 (127.0.0.1:40003); if this persists, take other load off these disks"#]]
     .assert_eq(&lines(&found));
 }
 
@@ -233,21 +233,14 @@ fn each_thing_that_is_wrong_with_the_group_has_a_line() {
         found.extend(find(&group, None).into_iter().filter(third));
     }
     expect![[r#"
-        no-quorum: the leader has not reached a majority for 7 s: check the network between the voters with 'torusctl network'
-        voters-changing: a change of the voters is not finished: wait a few seconds, or repeat the command that began it
-        metadata-differs: the peers 1 (127.0.0.1:40001), 2 (127.0.0.1:40002) have different metadata, and no majority says which is right: start the voters that are down; if there are none, compare their volumes, and see 'torusctl recover --help'
-        metadata-disk-full: the metadata disk of peer 1 (127.0.0.1:40001) is full, so it accepts no changes: free some space there
-        snapshot-overdue: peer 2 (127.0.0.1:40002) has written no snapshot of the metadata for 250000 log entries: check its disk and its log
-        peer-behind: peer 2 (127.0.0.1:40002) is 5000 log entries behind: check its disk and its network
-        address-taken: a daemon of another cluster has the address of peer 3 (127.0.0.1:40003): start the right one
-        old-version: peer 2 (127.0.0.1:40002) has an older version than others: upgrade it, as new features require all peers to be upgraded
-        address-taken: another peer has the address of peer 3 (127.0.0.1:40003): give each its own address, or if it is gone for good, run 'torusctl peer remove 3 --force'
-        address-taken: the daemon at the address of peer 3 (127.0.0.1:40003) has no metadata: start it with the peer's data directory; if only 'metadata' is missing there, restart it with --join; if all is lost, start it with an empty one, --join and a token, and then run 'torusctl peer replace 3 127.0.0.1:40003 --force'
-        peer-down: peer 3 (127.0.0.1:40003) has damaged metadata, and gets it again when a majority of the voters runs without it: start them; if they are lost, see 'torusctl recover --help'
-        peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 3 --force'
-        peer-down: the name of peer 3 (127.0.0.1:40003) does not resolve: check DNS or /etc/hosts; the peer may be running
-        store-failed: the store of peer 3 (127.0.0.1:40003) failed, so the peer counts as down: check its disk and its log, then restart its daemon unless it recovers, or if it is gone for good, run 'torusctl peer remove 3 --force'
-        peer-unreachable: peer 3 (127.0.0.1:40003) is up, but cannot be reached from this host: check the network between them"#]].assert_eq(&lines(&found));
+        no-quorum: most hosts have not been reached for 7 s: check the network between the hosts with 'torusctl network'
+        voters-changing: a change of the votes is not finished: wait a few seconds, or repeat the command that began it
+        metadata-differs: the disks 1 (127.0.0.1:40001), 2 (127.0.0.1:40002) have different metadata, and no majority says which is right: start the hosts that are down; if there are none, compare their volumes, and see 'torusctl recover --help'
+        metadata-disk-full: disk 1 (127.0.0.1:40001) has no space left for the metadata, so it accepts no changes: free some space there
+        snapshot-overdue: disk 2 (127.0.0.1:40002) has written no snapshot of the metadata for 250000 log entries: check the device and its log
+        peer-behind: disk 2 (127.0.0.1:40002) is 5000 log entries behind: check its hardware and its network
+        address-taken: a daemon of another cluster has the address of disk 3 (127.0.0.1:40003): start the right one
+        old-version: disk 2 (127.0.0.1:40002) has an older version than others: upgrade it, as new features require all hosts to be upgraded"#]].assert_eq(&lines(&found));
 }
 
 /// Of three peers in the ring, the last is down. The others have sessions.
@@ -273,7 +266,7 @@ fn the_metadata_decides_whether_a_peer_is_down() {
         Healing::default(),
         2,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) does not answer this host, but the cluster heard from it just now: try again in a few seconds; if this persists, check the network between this host and the peer"
+            "peer-down: disk 3 (127.0.0.1:40003) does not answer this host, but the cluster heard from it just now: try again in a few seconds; if this persists, check the network between this host and that one"
         ],
     );
 }
@@ -287,7 +280,7 @@ fn a_dead_peer_has_an_outlook() {
         healing,
         2,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network; otherwise its blocks are copied to other peers in 6m"
+            "peer-down: disk 3 (127.0.0.1:40003) is down: start it, or check its hardware and its network; otherwise its blocks are copied to other disks in 6m"
         ],
     );
     check_absence(
@@ -295,7 +288,7 @@ fn a_dead_peer_has_an_outlook() {
         healing,
         2,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks are being copied to other peers"
+            "peer-down: disk 3 (127.0.0.1:40003) is down: start it, or check its hardware and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks are being copied to other disks"
         ],
     );
     check_absence(
@@ -303,7 +296,7 @@ fn a_dead_peer_has_an_outlook() {
         healing,
         3,
         expect![
-            "peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks cannot be copied, because 3 copies need as many peers, hosts or zones, and 2 are left"
+            "peer-down: disk 3 (127.0.0.1:40003) is down: start it, or check its hardware and its network, or if it is gone for good, run 'torusctl peer remove 127.0.0.1:40003 --force'; its blocks cannot be copied, because 3 copies need as many disks, hosts or zones, and 2 are left"
         ],
     );
     let maintenance = Healing { is_in_maintenance: true, ..healing };
@@ -312,8 +305,8 @@ fn a_dead_peer_has_an_outlook() {
         maintenance,
         2,
         expect![[r#"
-        peer-down: peer 3 (127.0.0.1:40003) is down: start it, or check its disk and its network
-        maintenance: during maintenance, the blocks of absent peers are not copied: run 'torusctl cluster maintenance off' when it is over"#]],
+            peer-down: disk 3 (127.0.0.1:40003) is down: start it, or check its hardware and its network
+            maintenance: during maintenance, the blocks of absent disks are not copied: run 'torusctl cluster maintenance off' when it is over"#]],
     );
 }
 
@@ -328,30 +321,30 @@ fn a_dead_host_is_one_problem() {
         3,
         "a* a b* b c*! c!",
         expect![
-            "peer-down: host c (peers 5, 6) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove c:all --force'"
+            "peer-down: host c (disks 5, 6) is down: start it, or check its hardware and its network, or if it is gone for good, run 'torusctl peer remove c:all --force'"
         ],
     );
     check_hosts(
         2,
         "a@k* b@l* m/c@m*! m/d@m!",
         expect![
-            "peer-down: the machine of c and d (peers 3, 4) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove c:all d:all --force'"
+            "peer-down: the machine of c and d (disks 3, 4) is down: start it, or check its hardware and its network, or if it is gone for good, run 'torusctl peer remove c:all d:all --force'"
         ],
     );
     check_hosts(
         3,
         "a* a b* b c* c!",
         expect![
-            "peer-down: peer 6 (c:40006) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove c:40006 --force'"
+            "peer-down: disk 6 (c:40006) is down: start it, or check its hardware and its network, or if it is gone for good, run 'torusctl peer remove c:40006 --force'"
         ],
     );
     check_hosts(
         3,
         "a* a b! c! d*0 e*0",
         expect![[r#"
-            peers-lost: writes need 2 hosts, and 1 is up: start peer 3 (b:40003), 4 (c:40004)
-            peer-down: peer 3 (b:40003) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove b:40003 --force'
-            peer-down: peer 4 (c:40004) is down: start it, or check its disk and its network, or if it is gone for good, run 'torusctl peer remove c:40004 --force'"#]],
+            peers-lost: writes need 2 hosts, and 1 is up: start disk 3 (b:40003), 4 (c:40004)
+            peer-down: disk 3 (b:40003) is down: start it, or check its hardware and its network, or if it is gone for good, run 'torusctl peer remove b:40003 --force'
+            peer-down: disk 4 (c:40004) is down: start it, or check its hardware and its network, or if it is gone for good, run 'torusctl peer remove c:40004 --force'"#]],
     );
 }
 
@@ -362,7 +355,7 @@ fn copies_that_share_a_host_are_a_problem() {
         3,
         "a* a b* b c*0",
         expect![
-            "copies-share-host: 3 copies of each block share 2 hosts or machines, so one has several: add a host, or run 'torusctl ring set-replication 2'"
+            "copies-share-host: 3 copies of each block share 2 hosts or machines, so one has several: add a host, or run 'torusctl cluster set copies 2'"
         ],
     );
     check_hosts(
@@ -389,7 +382,7 @@ fn copies_that_share_a_host_are_a_problem() {
     };
     *volumes = vec![volume(1, "disk", None)];
     volumes[0].findings = Some(Box::new(Findings { census, ..Findings::default() }));
-    expect!["blocks-on-one-host: volume disk is degraded, as some blocks would not survive the loss of one host: the peers restore them; if this persists, add a disk to the hosts that are full, or a host"].assert_eq(&lines(&problems(&overview)));
+    expect!["blocks-on-one-host: volume disk is degraded, as some blocks would not survive the loss of one host: they are being restored; if this persists, add a disk to the hosts that are full, or a host"].assert_eq(&lines(&problems(&overview)));
 }
 
 #[test]
@@ -399,13 +392,13 @@ fn votes_that_share_a_host_are_a_problem() {
         "r/a* r/b s/c* s/d*",
         expect![[r#"
             no-spare-voter: zone s has 2 of 3 votes, so no volume can be opened while it is down: add a third zone; if it is only to vote, start it with 'torusd --no-storage'
-            third-copy-possible: blocks have 2 copies, so only one is left while a host is down, and 4 hosts could hold 3: run 'torusctl ring set-replication 3', which leaves 25.3 GiB usable"#]],
+            third-copy-possible: blocks have 2 copies, so only one is left while a host is down, and 4 hosts could hold 3: run 'torusctl cluster set copies 3', which leaves 25.3 GiB usable"#]],
     );
     check_hosts(
         3,
         "a* a* a* b* c*",
         expect![
-            "votes-on-one-host: host a has 3 of 5 votes, so no volume can be opened while it is down: votes move to other hosts within seconds once their peers are up and upgraded"
+            "votes-on-one-host: host a has 3 of 5 votes, so no volume can be opened while it is down: votes move to other hosts within seconds once those are up and upgraded"
         ],
     );
     check_hosts(
@@ -432,11 +425,11 @@ fn a_leader_without_a_majority_does_not_know_who_is_there() {
         .for_each(|peer| peer.presence = Presence::Present(SessionId(1)));
     store.peers = Peers::new(&store.metadata, &group, &up(&[1]));
     expect![[r#"
-        no-quorum: the leader has not reached a majority for 51 s: start peers until 2 of 3 voters are up; if they are gone for good, see 'torusctl recover --help'
-        peers-lost: writes need 2 hosts, and 1 is up: start peer 2 (b:40002), 3 (c:40003)
-        peer-down: peer 2 (b:40002) is down: start it, or check its disk and its network
-        peer-down: peer 3 (c:40003) is down: start it, or check its disk and its network"#]].assert_eq(&lines(&find(&group, Some(&store))));
-    assert_eq!(store.peers.safety.line(), "not known while peers are down or sick");
+        no-quorum: most hosts have not been reached for 51 s: start hosts until 2 of the 3 disks with a vote are up; if they are gone for good, see 'torusctl recover --help'
+        peers-lost: writes need 2 hosts, and 1 is up: start disk 2 (b:40002), 3 (c:40003)
+        peer-down: disk 2 (b:40002) is down: start it, or check its hardware and its network
+        peer-down: disk 3 (c:40003) is down: start it, or check its hardware and its network"#]].assert_eq(&lines(&find(&group, Some(&store))));
+    assert_eq!(store.peers.safety.line(), "not known while disks are down or sick");
 }
 
 #[test]
@@ -451,10 +444,10 @@ fn the_last_peer_names_the_way_out() {
     statuses.insert(store.metadata.peers[1].id, Err(torus_distributor::PeerError::NoReply));
     store.peers = Peers::new(&store.metadata, &group, &statuses);
     expect![[r#"
-        peers-lost: volumes need 2 peers for 3 copies, and only 1 peer can store blocks: add a peer, or run 'torusctl ring set-replication 1'
-        peer-down: peer 2 (b:40002) has left the cluster, but is still listed: it can be forgotten when volumes can be written again"#]].assert_eq(&lines(&find(&group, Some(&store))));
+        peers-lost: volumes need 2 disks for 3 copies, and only 1 disk can store blocks: add a disk, or run 'torusctl cluster set copies 1'
+        peer-down: disk 2 (b:40002) has left the cluster, but is still listed: it can be forgotten when volumes can be written again"#]].assert_eq(&lines(&find(&group, Some(&store))));
     store.metadata.ring.replication = 1;
-    expect!["peer-down: peer 2 (b:40002) has left the cluster, but is still listed: run 'torusctl peer remove b:40002 --force' again to forget it; if it remains listed, a volume may have its last writes only there, and --lose-data gives them up"].assert_eq(&lines(&find(&group, Some(&store))));
+    expect!["peer-down: disk 2 (b:40002) has left the cluster, but is still listed: run 'torusctl peer remove b:40002 --force' again to forget it; if it remains listed, a volume may have its last writes only there, and --lose-data gives them up"].assert_eq(&lines(&find(&group, Some(&store))));
 }
 
 #[test]
@@ -472,7 +465,7 @@ fn a_peer_that_was_removed_is_no_remedy_for_too_few_peers() {
     store.peers = Peers::new(&store.metadata, &group, &up(&[1]));
     let message = &find(&group, Some(&store))[0].message;
     assert!(message.starts_with("volume db is unavailable"), "{message}");
-    assert!(message.ends_with("run 'torusctl ring set-replication 1'"), "{message}");
+    assert!(message.ends_with("run 'torusctl cluster set copies 1'"), "{message}");
 }
 
 #[test]

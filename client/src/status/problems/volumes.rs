@@ -258,7 +258,7 @@ fn return_of(store: &Store, awaited: &[Daemon]) -> String {
         rows.any(|row| row.daemon.peer() == daemon.peer() && row.state == State::Failed)
     };
     let (failed, down): (Vec<_>, Vec<_>) = awaited.iter().partition(has_failed);
-    let tasks = [("start", down), ("check the disk of", failed)].map(|(task, daemons)| {
+    let tasks = [("start", down), ("check", failed)].map(|(task, daemons)| {
         let names: Vec<_> = daemons.iter().map(ToString::to_string).collect();
         (!names.is_empty())
             .then(|| format!("{task} disk {}", some_names(names.iter().map(String::as_str))))

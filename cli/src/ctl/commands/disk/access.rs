@@ -8,11 +8,13 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+use nix::unistd::geteuid;
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::request::{self, Answer, Request};
 use torus_client::credentials::secret_file;
 use torus_client::credentials::token::JoinToken;
+use torus_client::local_daemons::local_addresses;
 use torus_client::metadata::Metadata;
 use torus_client::{Code, Failure};
 use torus_dial::{
@@ -85,8 +87,14 @@ pub(super) async fn connect(
         use_keys(&keys)?;
     }
     let cluster = Cluster::new(&addresses);
+    // Others than root cannot read the keys of a disk that works.
+    let is_alone = given.addresses == local_addresses() && geteuid().is_root();
     match cluster.reach().await {
         Ok(()) => Ok(cluster),
+        Err(failure) if keys.is_empty() && is_alone && failure.code() == Code::Unavailable => {
+            Err(Failure::new(Code::Unavailable, "no disk of this host works, so it cannot reach the cluster")
+                .with_hint("name another host with -C, as in 'sudo torusctl disk replace DIRECTORY DEVICE --force -C HOST'"))
+        }
         Err(failure) if keys.is_empty() && !is_plain() => Err(without_key(&failure)),
         Err(failure) => Err(failure),
     }

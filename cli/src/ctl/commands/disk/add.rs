@@ -313,7 +313,7 @@ mod tests {
         let foreign = Content::Foreign("photos".to_owned());
         assert_eq!(step(false, &Content::Unused), Ok(Step::Create));
         assert_eq!(step(true, &Content::Peer), Ok(Step::Finish));
-        assert!(step(false, &Content::Peer).unwrap_err().contains("former disk"));
+        assert!(step(false, &Content::Peer).unwrap_err().contains("removed disk"));
         assert!(step(false, &foreign).unwrap_err().contains("\"photos\""));
         for content in [Content::Unused, foreign] {
             assert!(step(true, &content).unwrap_err().contains("disk replace"));

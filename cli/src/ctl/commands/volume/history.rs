@@ -81,8 +81,11 @@ fn steps_text(Chart { steps, step_ms, gaps, .. }: &Chart) -> String {
         ]
     };
     let rows = steps.iter().filter(|it| it.written > 0 || it.trimmed > 0).map(row);
-    let heading = format!("{} FROM", span(*step_ms).to_uppercase());
-    format!("\n{}", table(&[&heading, ">WRITTEN", ">TRIMMED", ""], rows))
+    format!(
+        "\nEach row covers {}. Trimmed (-) is what the file system has reported as unused.\n{}",
+        span(*step_ms),
+        table(&["FROM", ">WRITTEN", ">TRIMMED", ""], rows)
+    )
 }
 
 pub(super) async fn rewind(

@@ -243,13 +243,13 @@ mod tests {
         .assert_eq(&list_text(&metadata.volumes, &metadata));
         expect![[r#"{"block_spec":"crc,base","class":null,"clones":[],"cold_after_ms":604800000,"cold_class":null,"cold_code":null,"compress":false,"encrypted":false,"epoch":2,"feed":null,"head":null,"history_budget":null,"history_min_ms":null,"history_ms":null,"home":"none","home_host":null,"hosts_may_fail":null,"id":2,"in_use_by":"host-1 (torusblk 77)","incomplete":false,"inode_index":4,"labels":{},"left_by_import":false,"limits":{"burst_ms":null,"bytes_per_second":null,"iops":null},"lost_client":null,"mirror":null,"name":"disk","parent":null,"replication":2,"requests":[],"shared_by":[],"size":10737418240,"snapshots":[],"state":"healthy","state_reason":null,"state_since_ms":null,"used":0,"waits_for":[],"windows":[]}"#]].assert_eq(&records::to_json(records::volumes::listed(&metadata.volumes[1], &metadata)).to_string());
         expect![[r#"
-            Name:         myVolume
-            State:        healthy
-            Size:         10.0 GiB
-            Used:         0 B
-            Replication:  2
-            In use by:    nobody
-            Stored:       unknown (no disk answers)
+            Name:       myVolume
+            State:      healthy
+            Size:       10.0 GiB
+            Used:       0 B
+            Copies:     2
+            In use by:  nobody
+            Stored:     unknown (no disk answers)
         "#]]
         .assert_eq(&info_of(&metadata, 0));
     }
@@ -295,26 +295,26 @@ mod tests {
         "#]]
         .assert_eq(&list_text(&metadata.volumes, &metadata));
         expect![[r#"
-            Name:         disk
-            State:        unknown (its copies have not been counted since the last change)
-            Size:         10.0 GiB
-            Used:         0 B
-            Replication:  2
-            In use by:    nobody
-            Clones:       copy
-            Snapshots:    mon, tue
-            Stored:       unknown (no disk answers)
+            Name:       disk
+            State:      unknown (its copies have not been counted since the last change)
+            Size:       10.0 GiB
+            Used:       0 B
+            Copies:     2
+            In use by:  nobody
+            Clones:     copy
+            Snapshots:  mon, tue
+            Stored:     unknown (no disk answers)
         "#]]
         .assert_eq(&info_of(&metadata, 0));
         expect![[r#"
-            Name:         copy
-            State:        healthy
-            Size:         10.0 GiB
-            Used:         0 B
-            Replication:  2
-            In use by:    nobody
-            Clone of:     disk@mon
-            Stored:       unknown (no disk answers)
+            Name:       copy
+            State:      healthy
+            Size:       10.0 GiB
+            Used:       0 B
+            Copies:     2
+            In use by:  nobody
+            Clone of:   disk@mon
+            Stored:     unknown (no disk answers)
         "#]]
         .assert_eq(&info_of(&metadata, 1));
     }

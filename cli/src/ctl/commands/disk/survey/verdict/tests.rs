@@ -118,7 +118,7 @@ fn some_devices_are_of_no_use() {
         &disk,
         &[identity(9, 8)],
         expect![
-            "/dev/sdc has the data of peer #9 of another Torus cluster, #8; if its cluster no longer needs it, erase it with 'wipefs --all /dev/sdc'"
+            "/dev/sdc has the data of disk #9 of another Torus cluster, #8; if its cluster no longer needs it, erase it with 'wipefs --all /dev/sdc'"
         ],
     );
     let nbd = device("nbd0", "disk", &[device("nbd0p1", "part", &[])]);
@@ -212,7 +212,7 @@ fn the_disk_of_a_peer_stays_until_the_peer_has_left() {
         &[identity(9, 7), identity(2, 7)],
         &[],
         expect![
-            "/dev/sdb1 has the data of peer 2 (127.0.0.1:40002) of this cluster; mount the disk in its place and start its service, or give the peer up with 'torusctl peer remove 2 --force' first"
+            "/dev/sdb1 has the data of disk 2 (127.0.0.1:40002) of this cluster; mount the disk in its place and start its service, or give it up with 'torusctl peer remove 2 --force' first"
         ],
     );
     check(
@@ -228,7 +228,7 @@ fn the_disk_of_a_peer_stays_until_the_peer_has_left() {
         &[identity(9, 8)],
         &[],
         expect![
-            "/dev/sdb1 has the data of peer #9 of another Torus cluster, #8; if its cluster no longer needs it, erase it with 'wipefs --all /dev/sdb1'"
+            "/dev/sdb1 has the data of disk #9 of another Torus cluster, #8; if its cluster no longer needs it, erase it with 'wipefs --all /dev/sdb1'"
         ],
     );
     check(
@@ -236,7 +236,7 @@ fn the_disk_of_a_peer_stays_until_the_peer_has_left() {
         &[identity(9, 7)],
         &[],
         expect![[
-            r#"unused: the partition /dev/sdb1 of 1.0 TiB with a signature of ext4 named "my data" with the old data of peer #9 of this cluster"#
+            r#"unused: the partition /dev/sdb1 of 1.0 TiB with a signature of ext4 named "my data" with the old data of disk #9 of this cluster"#
         ]],
     );
 }
@@ -245,7 +245,7 @@ fn the_disk_of_a_peer_stays_until_the_peer_has_left() {
 fn a_file_system_that_cannot_be_searched_stays() {
     let disk = device("sdb", "disk", &[]);
     let parts = [Part { identities: Err(Failure::failed("no xfs_db")), ..part(&disk, "xfs", &[]) }];
-    expect!["/dev/sdb may have the data of a peer, but cannot be searched (no xfs_db); if nobody needs its data, erase it with 'wipefs --all /dev/sdb'"].assert_eq(&text(of(&parts, None, false, &[], &roster())));
+    expect!["/dev/sdb may have data of Torus, but cannot be searched (no xfs_db); if nobody needs its data, erase it with 'wipefs --all /dev/sdb'"].assert_eq(&text(of(&parts, None, false, &[], &roster())));
 }
 
 #[test]
