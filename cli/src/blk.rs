@@ -107,7 +107,7 @@ pub struct Arguments {
         global = true
     )]
     threads: u16,
-    /// Additional threads, for busy clients and for transfers to peers [default: the number of processors minus
+    /// Additional threads, for busy clients and for transfers to the cluster [default: the number of processors minus
     /// two, at most 12]
     #[arg(long, value_name = "COUNT", env = "TORUS_HELPERS", global = true)]
     helpers: Option<u8>,

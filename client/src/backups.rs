@@ -49,10 +49,10 @@ pub struct Backups {
 /// How peers fill a volume in the background.
 #[derive(Debug, Args)]
 pub struct Fill {
-    /// Return only when the peers have copied all data.
+    /// Return only when the cluster has copied all data.
     #[arg(long)]
     pub wait: bool,
-    /// Limit the bytes per second that peers copy to a volume in the background, like 50MiB.
+    /// Limit the bytes per second that are copied to a volume in the background, like 50MiB.
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub rate: Option<u64>,
 }

@@ -231,8 +231,9 @@ impl Cluster {
         )
         .with_hint(match self.addresses == local_addresses() && has_package() {
             true => {
-                "if this host is in a cluster, repeat the command with -C and the address of another host, \
-                 and check this one with 'sudo torusctl disk list'; if not, run 'sudo torusctl host init DISK' or 'host join'"
+                "if this host is in a cluster, repeat the command with -C and the address of \
+                 another host, and check this one with 'sudo torusctl disk list'; if not, run \
+                 'sudo torusctl host init DISK' or 'host join'"
             }
             false => {
                 "start one with 'torusd --data-dir DIR --peer-address HOST:PORT', or name \

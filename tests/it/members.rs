@@ -112,7 +112,8 @@ fn status_works_without_a_majority() {
     let status = alone(&cluster, 2, &["status"]).success().stdout;
     for part in [
         "no majority",
-        "too few hosts agree on the metadata, so nothing can be changed: start hosts until 2 of the 3 disks with a vote are up",
+        "too few hosts agree on the metadata, so nothing can be changed: \
+         start hosts until 2 of the 3 disks with a vote are up",
         &format!("disk 1 ({}) is down: start it", cluster.address(0)),
         "too few others are up to confirm it",
         "Volumes   1, 0 in use",

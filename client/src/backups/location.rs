@@ -37,7 +37,7 @@ pub struct StoreAccess {
     /// The profile in that file [default: the only one, or 'default']
     #[arg(long, value_name = "NAME", requires = "s3_keys")]
     pub s3_profile: Option<String>,
-    /// File with the certificates of the authorities that the S3 server's must come from [default: those of each peer]
+    /// File with the certificates of the authorities that the S3 server's must come from [default: those of each host]
     #[arg(long, value_name = "FILE")]
     pub s3_ca: Option<PathBuf>,
     /// Address the bucket as BUCKET.HOST, and not as HOST/BUCKET.

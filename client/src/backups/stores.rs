@@ -68,7 +68,7 @@ pub struct StoreOptions {
     /// Limit the bytes per second that the cluster sends to the store, like 50MiB, or 'off'.
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub rate: Option<u64>,
-    /// How often the peers read all backups to verify them, like 7days, or 'off' [default for a new store: 30days]
+    /// How often the cluster reads all backups to verify them, like 7days, or 'off' [default for a new store: 30days]
     #[arg(long, value_name = "TIME", value_parser = period)]
     pub verify_every: Option<Duration>,
     /// Keep all backups locked for this long ahead, like 45days, or 'off'. The bucket needs Object Lock. Nobody can lift a lock.

@@ -44,7 +44,7 @@ const FIRST_SIZE: u64 = 1 << 30;
 #[derive(Debug, Args)]
 pub struct Import {
     /// A raw, qcow2, VMDK, VHD, VHDX or VDI image, a block device, or a stream of 'volume export'; - is
-    /// standard input. Peers copy a raw image at an nbd://, http:// or https:// address while the volume is in use.
+    /// standard input. The cluster copies a raw image at an nbd://, http:// or https:// address while the volume is in use.
     pub file: PathBuf,
     /// The new volume; for a stream of changes, the volume to update.
     #[arg(value_name = "VOLUME")]

@@ -11,29 +11,29 @@ use crate::ctl::repeat::IfExists;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PeerCommand {
-    /// List the peers: state, vote, used space, disk
+    /// List the disks: state, vote, used space, device
     #[command(alias = "ls")]
     List,
-    /// Change what a peer logs, until it is restarted
+    /// Change what a daemon logs, until it is restarted
     LogLevel {
         peer: PeerName,
         /// A level, a list like info,torus=debug, or 'default'
         filter: String,
     },
-    /// Add peers, so that they store blocks
+    /// Add disks, so that they store blocks
     ///
     /// A daemon that waits for a cluster joins this one first. So does one that was removed: it keeps its
     /// blocks.
     Add {
         #[arg(value_name = "PEER", required_unless_present = "all_peers")]
         peers: Vec<PeerName>,
-        /// Add every peer that is up
+        /// Add every disk that is up
         #[arg(long, conflicts_with = "peers")]
         all_peers: bool,
     },
-    /// Move all blocks off peers, for maintenance
+    /// Move all blocks off disks, for maintenance
     ///
-    /// The peers stay in the cluster; 'torusctl peer add' uses them again. Can be interrupted and
+    /// The disks stay in the cluster; 'torusctl peer add' uses them again. Can be interrupted and
     /// repeated.
     Drain {
         #[arg(value_name = "PEER", required = true)]
@@ -44,19 +44,19 @@ pub(crate) enum PeerCommand {
         #[command(flatten)]
         dry_run: DryRun,
     },
-    /// Remove peers for good
+    /// Remove disks for good
     ///
-    /// Moves their blocks to other peers, then removes them from the cluster. Can be interrupted
+    /// Moves their blocks to other disks, then removes them from the cluster. Can be interrupted
     /// and repeated.
     #[command(alias = "rm")]
     Remove {
         #[arg(value_name = "PEER", required = true)]
         peers: Vec<PeerName>,
-        /// Remove peers that are down: their blocks are rebuilt from the other copies. Proceed even if too few
-        /// peers are left for all copies
+        /// Remove disks that are down: their blocks are rebuilt from the other copies. Proceed even if too few
+        /// disks are left for all copies
         #[arg(long)]
         force: bool,
-        /// Proceed even if these peers held the only copy of some data; that data is lost. Only for admins
+        /// Proceed even if these disks held the only copy of some data; that data is lost. Only for admins
         #[arg(long, requires = "force")]
         lose_data: bool,
         #[command(flatten)]
@@ -64,52 +64,52 @@ pub(crate) enum PeerCommand {
         #[command(flatten)]
         dry_run: DryRun,
     },
-    /// Replace a peer by another: add the new one, remove the old one
+    /// Replace a disk by another: add the new one, remove the old one
     Replace {
         #[arg(value_name = "OLD")]
         old: PeerName,
         #[arg(value_name = "NEW")]
         new: PeerName,
-        /// The old peer is down: copy its blocks from the other copies
+        /// The old disk is down: copy its blocks from the other copies
         #[arg(long)]
         force: bool,
-        /// Proceed even if the old peer held the only copy of some data; that data is lost. Only for admins
+        /// Proceed even if the old disk held the only copy of some data; that data is lost. Only for admins
         #[arg(long, requires = "force")]
         lose_data: bool,
         #[command(flatten)]
         dry_run: DryRun,
     },
-    /// Check whether peers can be stopped now: exit code 0 if all volumes stay available
+    /// Check whether disks can be stopped now: exit code 0 if all volumes stay available
     ///
-    /// The name of a host means all its peers. Hosts in maintenance and sick peers count as down.
+    /// The name of a host means all its disks. Hosts in maintenance and sick disks count as down.
     OkToStop {
         #[arg(value_name = "PEER", required = true)]
         peers: Vec<PeerName>,
     },
-    /// Give a peer a vote on the metadata
+    /// Give a disk a vote on the metadata
     ///
     /// Votes are given automatically; this is for choosing who has one.
     Promote {
         #[arg(value_name = "PEER")]
         peer: PeerName,
-        /// The peer that gives up its vote [default: one that is down]
+        /// The disk that gives up its vote [default: one that is down]
         #[arg(long, value_name = "PEER")]
         instead_of: Option<PeerName>,
         #[command(flatten)]
         dry_run: DryRun,
     },
-    /// Forget the faults of a peer's disk, after their cause was mended
+    /// Forget the faults of a disk, after their cause was mended
     ///
     /// A disk that was failing gets single copies again.
     ClearFaults {
         #[arg(value_name = "PEER")]
         peer: PeerName,
     },
-    /// List the background workers of the peers, or pause, resume or run one
+    /// List the background workers of the disks, or pause, resume or run one
     Workers {
-        /// Only this peer, or those of this host [default: all]
+        /// Only this disk, or those of this host [default: all]
         peer: Option<PeerName>,
-        /// Stop a worker until it is resumed or its peer is restarted
+        /// Stop a worker until it is resumed or its daemon is restarted
         #[arg(long, value_name = "WORKER", group = "action")]
         pause: Option<String>,
         /// Let a paused worker go on
@@ -122,11 +122,11 @@ pub(crate) enum PeerCommand {
         #[arg(long, value_name = "TIME", value_parser = duration, requires = "action")]
         timeout: Option<Duration>,
     },
-    /// List the blocks on a peer
+    /// List the blocks on a disk
     Blocks {
         #[arg(value_name = "PEER")]
         peer: PeerName,
-        /// Show the peers that should hold each block
+        /// Show the disks that should hold each block
         #[arg(long)]
         with_places: bool,
     },

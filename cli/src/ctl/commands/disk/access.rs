@@ -92,8 +92,9 @@ pub(super) async fn connect(
     match cluster.reach().await {
         Ok(()) => Ok(cluster),
         Err(failure) if keys.is_empty() && is_alone && failure.code() == Code::Unavailable => {
-            Err(Failure::new(Code::Unavailable, "no disk of this host works, so it cannot reach the cluster")
-                .with_hint("name another host with -C, as in 'sudo torusctl disk replace DIRECTORY DEVICE --force -C HOST'"))
+            let why = "no disk of this host works, so it cannot reach the cluster";
+            Err(Failure::new(Code::Unavailable, why)
+                .with_hint("repeat the command with -C and the address of another host"))
         }
         Err(failure) if keys.is_empty() && !is_plain() => Err(without_key(&failure)),
         Err(failure) => Err(failure),
