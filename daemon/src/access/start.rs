@@ -59,7 +59,7 @@ fn plan(conditions: StartConditions) -> Result<CredentialsPlan, &'static str> {
         (true, ..) => Ok(CredentialsPlan::Plain),
         (false, true, None, _) => {
             Err("this data directory has no authority.pem: if its cluster is insecure, start with \
-                 --insecure, else copy the file from another peer; if no peer has it, write a new key \
+                 --insecure, else copy the file from another host; if no host has it, write a new key \
                  there with 'openssl genpkey -algorithm ed25519', start the daemon, and run \
                  'torusctl credentials recover'")
         }
@@ -247,7 +247,7 @@ mod tests {
         check(
             member,
             expect![
-                "this data directory has no authority.pem: if its cluster is insecure, start with --insecure, else copy the file from another peer; if no peer has it, write a new key there with 'openssl genpkey -algorithm ed25519', start the daemon, and run 'torusctl credentials recover'"
+                "this data directory has no authority.pem: if its cluster is insecure, start with --insecure, else copy the file from another host; if no host has it, write a new key there with 'openssl genpkey -algorithm ed25519', start the daemon, and run 'torusctl credentials recover'"
             ],
         );
         check(StartConditions { is_insecure: true, ..member }, expect!["Plain"]);

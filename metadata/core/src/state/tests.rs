@@ -110,17 +110,17 @@ fn the_ring_is_changed_by_compare_and_swap() {
         remove 1
         rings kept",
         expect![[r#"
-            ring 2 1: there is no such peer
+            ring 2 1: there is no such disk
             register 1: r2 done +peer 1
             register 2: r3 done +peer 2
             ring 2 1: r4 done +ring 2
             ring 2 1 2: the ring is at version 2, so version 2 cannot be the next one
             ring 4 1 2: the ring is at version 2, so version 4 cannot be the next one
-            ring 3 1 1: the ring is not valid: it contains a peer twice
-            remove 1: the peer stores blocks; move them with 'torusctl peer drain' first
+            ring 3 1 1: the ring is not valid: it contains a disk twice
+            remove 1: the disk stores blocks; move them with 'torusctl peer drain' first
             ring 3 2: r5 done +ring 3
             remove 1: r6 done -peer 1
-            remove 1: there is no such peer
+            remove 1: there is no such disk
             rings: [3]
         "#]],
     );
@@ -156,7 +156,7 @@ fn a_ring_is_kept_while_a_window_uses_it() {
             window 1 1 1 2 0 64: r9 done +volume 1
             ring 3 2: r10 done +ring 3
             rings: [2, 3]
-            remove 1: volumes may still be writing to the peer; it can be removed after their next checkpoint
+            remove 1: volumes may still be writing to the disk; it can be removed after their next checkpoint
             ring 4 2: r11 done +ring 4
             rings: [2, 4]
             head 1 1 2 1 64 0: r12 done +volume 1
@@ -195,11 +195,11 @@ fn a_peer_can_be_given_up_although_a_window_uses_it() {
             lock 1 6: r7 epoch 1 +volume 1
             reserve 1 1 2: r8 inode 1 +volume 1
             window 1 1 1 2 0 64: r9 done +volume 1
-            give-up 1: the peer stores blocks; move them with 'torusctl peer drain' first
+            give-up 1: the disk stores blocks; move them with 'torusctl peer drain' first
             ring 3 2: r10 done +ring 3
-            remove 1: volumes may still be writing to the peer; it can be removed after their next checkpoint
+            remove 1: volumes may still be writing to the disk; it can be removed after their next checkpoint
             give-up 1: r11 done -peer 1
-            give-up 1: there is no such peer
+            give-up 1: there is no such disk
             rings: [2, 3]
         "#]],
     );
@@ -469,7 +469,7 @@ fn peers_keep_their_node_ids() {
             node 5: r4 node 2 +peer 5@2
             register 5: r4 done
             remove 5: r5 done -peer 5
-            remove 5: there is no such peer
+            remove 5: there is no such disk
             open alice 50: the session's timeout is not valid: it must be between 100 ms and 1 hour
             open alice 3600001: the session's timeout is not valid: it must be between 100 ms and 1 hour
         "#]],

@@ -113,16 +113,16 @@ fn the_ring_changes_only_for_volumes_that_have_a_class() {
         set copies=default",
         expect![[r#"
             peer 4 nvme: ring 2, 2 copies on any any any any
-            set class=hdd: the class hdd has 1 peer, too few for 2 copies
-            set class=tape: no peer that stores blocks has the class tape
+            set class=hdd: the class hdd has 1 disk, too few for 2 copies
+            set class=tape: no disk that stores blocks has the class tape
             set class=ssd: ring 3, 2 copies on ssd ssd ssd ssd
             set class=ssd: ring 3, 2 copies on ssd ssd ssd ssd
             peer 4 hdd: ring 4, 2 copies on ssd ssd ssd ssd
             ring 5 1 2 3 4: ring 5, 2 copies on ssd ssd ssd ssd
             set class=hdd: ring 6, 2 copies on hdd hdd hdd hdd
-            set copies=3: the class hdd has 2 peers on 2 hosts, too few for 3 copies
+            set copies=3: the class hdd has 2 disks on 2 hosts, too few for 3 copies
             set class=any copies=3: ring 7, 3 copies on any any any any
-            set copies=5: the replication is not valid: the cluster has fewer peers that store blocks
+            set copies=5: the number of copies is not valid: the cluster has fewer disks that store blocks
             set copies=default: ring 8, 2 copies on any any any any
         "#]],
     );
@@ -258,9 +258,9 @@ fn a_code_needs_a_place_for_each_piece_and_renews_the_ring() {
         set code=2+1
         set code=off cold=hdd class=ssd",
         expect![[r#"
-            set code=4+2: the code 4+2 needs 6 peers, at most 2 of them on one host, and the cluster has 4 on 4 hosts, enough for 2+1 or 2+2
+            set code=4+2: the code 4+2 needs 6 disks, at most 2 of them on one host, and the cluster has 4 on 4 hosts, enough for 2+1 or 2+2
             set code=2+2 after=10: ring 3, 2 copies on any any any any
-            set cold=hdd: the code 2+2 needs 4 peers, at most 2 of them on one host, and the class hdd has 2 on 2 hosts, enough for no code
+            set cold=hdd: the code 2+2 needs 4 disks, at most 2 of them on one host, and the class hdd has 2 on 2 hosts, enough for no code
             wait 15: ring 3, 2 copies on any any any any
             set code=2+1: ring 4, 2 copies on any any any any
             set code=off cold=hdd class=ssd: ring 5, 2 copies on hdd ssd hdd ssd
@@ -277,11 +277,11 @@ fn a_peer_that_is_away_prevents_no_new_volume_of_its_class_from_level_10_on() {
         state.defaults.classes.class = class.parse().ok();
         state.apply(fixtures::create("new")).0.map(drop).map_err(|refusal| refusal.to_string())
     };
-    assert_eq!(create(9, "ssd", 1).unwrap_err(), "the class ssd has 1 peer, too few for 2 copies");
+    assert_eq!(create(9, "ssd", 1).unwrap_err(), "the class ssd has 1 disk, too few for 2 copies");
     assert_eq!(create(10, "ssd", 1), Ok(()));
     // It could not be written.
-    assert_eq!(create(10, "ssd", 2).unwrap_err(), "no peer that stores blocks has the class ssd");
-    assert_eq!(create(10, "tape", 1).unwrap_err(), "no peer that stores blocks has the class tape");
+    assert_eq!(create(10, "ssd", 2).unwrap_err(), "no disk that stores blocks has the class ssd");
+    assert_eq!(create(10, "tape", 1).unwrap_err(), "no disk that stores blocks has the class tape");
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn a_peer_is_present_as_long_as_its_session() {
         close 7
         attend 1 1000",
         expect![[r#"
-            attend 9 1000: there is no such peer
+            attend 9 1000: there is no such disk
             attend 1 1: the session's timeout is not valid: it must be between 100 ms and 1 hour
             attend 1 1000: r6 session 6 +session 6 +peer 1 present
             register 1: r6 done

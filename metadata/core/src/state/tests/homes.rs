@@ -92,7 +92,7 @@ fn a_home_is_renamed_with_its_last_disk() {
     check(
         "home x, home a, hosts xabc, hosts xxbc",
         expect![[r#"
-        home x: no peer stores blocks on the home host "x"
+        home x: no disk stores blocks on the home host "x"
         home a: 3 a
         hosts xabc: 4 a
         hosts xxbc: 5 x
