@@ -148,7 +148,8 @@ impl Gate<'_> {
     pub(in crate::features::states) async fn problems(&self) -> Checked<Vec<Problem>> {
         let mut found = problems(&self.overview(only_voter()).await?);
         found.retain(|it| {
-            it.code != ProblemCode::NoSpareVoter && !it.message.contains("Raft group")
+            it.code != ProblemCode::NoSpareVoter
+                && !it.message.contains("no longer follows the metadata")
         });
         Ok(found)
     }
