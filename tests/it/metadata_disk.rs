@@ -83,7 +83,7 @@ fn a_full_disk_refuses_changes_keeps_all_data_and_recovers() {
     let list = cluster.ctl(&["volume", "list"]).success().stdout;
     assert!(list.contains("before") && !list.contains(&format!("early{early}")), "{list}");
     let status = cluster.ctl(&["status"]).success().stdout;
-    assert!(status.contains("is full, so it accepts no changes"), "{status}");
+    assert!(status.contains("metadata, so it accepts no changes"), "{status}");
 
     std::fs::remove_file(filler).unwrap();
     std::fs::remove_file(disk.0.join("rest")).unwrap();
@@ -179,7 +179,7 @@ fn a_leader_with_a_full_disk_hands_over() {
     std::fs::write(disk.0.join("filler"), vec![1; 74 << 20]).unwrap();
     wait_until("the disk is full", BOUND, || {
         let status = cluster.ctl(&["status"]);
-        let is_full = status.stdout.contains("is full, so it accepts no changes");
+        let is_full = status.stdout.contains("metadata, so it accepts no changes");
         if is_full { Ok(()) } else { Err(status) }
     });
     cluster.create_volume("after", "16MiB");

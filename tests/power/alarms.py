@@ -18,7 +18,7 @@ FALSE_PROBLEMS = {
     "old-backup-damaged",
 }
 # The problem of a restored disk has no code of its own.
-FALSE_MESSAGE = "earlier state of its disk"
+FALSE_MESSAGE = "earlier state, so it may lack"
 FALSE_LINES = ["gone back in time", "is damaged", "metadata-damaged", "flipped bit", "panicked"]
 
 

@@ -46,7 +46,7 @@ fn a_failed_store_is_restarted() {
     let blocks = cluster.data_dir(1).join(BLOCKS);
     let fault = inject(cluster, 1, Some(&blocks), "fdatasync,fsync:error=EIO");
     cluster.fill("db", 1, "d");
-    let words = "check its disk and its log, then restart its daemon";
+    let words = "check the device and the log of its daemon, and restart the daemon";
     follow(cluster, "store-failed", words, |cluster, _| {
         drop(fault);
         assert!(cluster.said(1).contains("Input/output error"), "{}", cluster.said(1));

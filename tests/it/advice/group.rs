@@ -123,7 +123,7 @@ fn a_member_catches_up_when_its_disk_works() {
     }
     let fault = inject(cluster, 1, None, HANGING_SYNCS);
     cluster.resume(1);
-    follow(cluster, "peer-behind", "check its disk", |_, _| drop(fault));
+    follow(cluster, "peer-behind", "check its hardware", |_, _| drop(fault));
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn a_disk_that_takes_no_snapshots_is_checked() {
     for number in 0..100 {
         cluster.torusctl(&format!("cluster set name n{number}")).success();
     }
-    follow(cluster, "snapshot-overdue", "check its disk", |_, _| drop(fault));
+    follow(cluster, "snapshot-overdue", "check the device", |_, _| drop(fault));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use torus_tests::{Cluster, ClusterOptions, NbdServer, Outcome, copy_dir, wait_un
 use super::{BOUND, TwoHosts};
 use crate::refused::{FAILURE, assert_refused};
 
-const NOTICE: &str = "has returned with an earlier state of its disk";
+const NOTICE: &str = "has returned in an earlier state";
 
 /// A snapshot of the data directory of a running daemon.
 #[track_caller]
