@@ -343,7 +343,9 @@ def work_with_a_host_down(it: Console, lab: Lab) -> None:
     it.go("")
     card = it.view.locator(".problem", has_text="node-3").first
     expect(card).to_contain_text(
-        re.compile(r"^All volumes still work, and no data is lost. Host node-3.*is down.*for \d+ (s|min).*affects \d+ volumes")
+        re.compile(
+            r"^All volumes still work, and no data is lost. Host node-3.*is down.*for \d+ (s|min).*affects \d+ volumes"
+        )
     )
     expect(it.view.locator(".tile.critical")).to_have_count(2)
     expect(it.view.locator(".plot circle").first).to_be_visible()
