@@ -245,7 +245,7 @@ fn force(force: bool, lose_data: bool) -> Result<Force, Failure> {
 
 /// The Raft group is changed with the rights of the daemon, so that entry does not name the caller.
 async fn audited(call: &Call, departure: Departure) -> Departure {
-    call.audit(format!("remove disk {}", departure.peers.join(", "))).await;
+    call.audit(format!("remove peer {}", departure.peers.join(", "))).await;
     departure
 }
 
