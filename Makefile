@@ -16,7 +16,7 @@ CARGO_FLAGS := --profile $(PROFILE) --locked --workspace
 
 .PHONY: build help demo lint unit check release-check test test-quick test-hosts test-docs test-fresh test-kernel test-monitoring test-stores \
 	test-upgrade test-golden test-api test-sso test-console test-libvirt test-proxmox test-from-ceph test-csi test-kubernetes test-package test-package-guests \
-	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-power test-repeat test-scale bench metadata-load many-blocks sick-hardware large-clusters slow-syncs soak-metadata soak-states soak-operator simulate simulate-codes simulate-history simulate-large simulate-selftest \
+	test-kubernetes-suite test-kubernetes-nfs test-history test-low-memory test-planted test-power test-repeat test-scale bench metadata-load many-blocks sick-hardware large-clusters slow-syncs soak-metadata soak-states soak-operator simulate simulate-codes simulate-history simulate-large simulate-selftest \
 	simulate-metadata simulate-metadata-selftest simulate-features simulate-states simulate-operator simulate-sick simulate-room fuzz package image
 
 build:
@@ -77,6 +77,10 @@ test-quick: build
 
 # With SHARE=K/N, some targets run only the Kth of N parts of their cases. $(call SHARE_OF,WORDS) picks those of that part.
 SHARE_OF = $(or $(shell printf '%s\n' $(1) | sed -n '$(subst /,~,$(SHARE))p'),$(error SHARE=$(SHARE) selects nothing))
+
+test-planted: build
+	@tests/setup test
+	@tests/scripts/nextest run --profile long --ignore-default-filter planted_bug
 
 test-repeat: build
 	@tests/setup test

@@ -46,8 +46,8 @@ fn a_seed_gives_the_same_run_in_every_process() {
 }
 
 #[test]
-fn injected_bugs_are_found() {
-    // Only those that are found quickly; `simulate --mutate all` injects all of them. The slowest takes 70 seeds on average,
+fn planted_bugs_of_volumes_are_found() {
+    // Only those that are found quickly; `simulate --mutate all` plants all of them. The slowest takes 70 seeds on average,
     // and other seeds after each change of what the volume does.
     for mutation in [
         Mutation::FuaIgnored,
