@@ -28,7 +28,7 @@ use crate::advice::{denied, failed, refused, unconfirmed};
 use crate::connection::{Connection, Reached, admin_client, find_member};
 use crate::credentials::check_plain;
 use crate::credentials::request::{self, Answer, Request};
-use crate::local_daemons::{has_package, local_addresses};
+use crate::local_daemons::{has_package, local_addresses, other_hosts};
 use crate::name::id_in;
 use crate::{Code, Failure};
 
@@ -229,17 +229,24 @@ impl Cluster {
             Code::Unavailable,
             format!("no daemon answers at {}{reason}", addresses.join(", ")),
         )
-        .with_hint(match self.addresses == local_addresses() && has_package() {
-            true => {
-                "if this host is in a cluster, repeat the command with -C and the address of \
-                 another host, and check this one with 'sudo torusctl disk list'; if not, run \
-                 'sudo torusctl host init DISK' or 'host join'"
-            }
-            false => {
-                "start one with 'torusd --data-dir DIR --peer-address HOST:PORT', or name \
-                 one with -C HOST:PORT"
-            }
-        }))
+        .with_hint(self.advice_without_daemon()))
+    }
+
+    fn advice_without_daemon(&self) -> String {
+        if self.addresses != local_addresses() || !has_package() {
+            return "start one with 'torusd --data-dir DIR --peer-address HOST:PORT', or name one \
+                    with -C HOST:PORT"
+                .to_owned();
+        }
+        match other_hosts().first() {
+            Some(other) => format!(
+                "check this host with 'sudo torusctl disk list', or ask another one with -C {other}"
+            ),
+            None => "if this host is in a cluster, check it with 'sudo torusctl disk list', or \
+                     name another one with -C; if not, run 'sudo torusctl host init DISK' or \
+                     'host join'"
+                .to_owned(),
+        }
     }
 
     /// The fingerprint of the authority that signs the certificates of the cluster.

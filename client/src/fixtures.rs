@@ -226,6 +226,7 @@ pub fn cluster(copies: u32, peers: &str) -> Overview {
                 data_dir,
                 device,
                 class: class.parse().ok(),
+                host_name: None,
             }),
             ..peer(number)
         };

@@ -25,6 +25,7 @@ pub mod checks;
 pub mod cluster;
 pub mod connection;
 pub mod credentials;
+mod host_names;
 pub mod local_daemons;
 pub mod metadata;
 pub mod volume_key;

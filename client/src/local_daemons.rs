@@ -6,10 +6,15 @@ use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use torus_dial::small_file;
+
 use crate::address::{Address, DEFAULT_PORT};
 
 /// `torusd@.service` names this directory too.
 pub const CONFIG_DIR: &str = "/etc/torus/disks";
+
+/// Where the services note the addresses of other hosts, one on each line.
+pub const OTHER_HOSTS: &str = "/var/cache/torus/other-hosts";
 
 /// The configuration file of the daemon with this port.
 pub fn config_file(port: u16) -> PathBuf {
@@ -31,6 +36,12 @@ pub fn local_addresses() -> Vec<Address> {
     // A user who may not read the configuration still gets the default port.
     let ports = std::iter::once(DEFAULT_PORT).chain(ports().unwrap_or_default());
     ports.map(|port| Address::new(Ipv4Addr::LOCALHOST.into(), port)).collect()
+}
+
+/// Some other hosts of the cluster, as the daemons of this one last knew them.
+pub fn other_hosts() -> Vec<Address> {
+    let text = small_file::read_text(Path::new(OTHER_HOSTS)).unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
 fn ports_in(dir: &Path) -> io::Result<Vec<u16>> {

@@ -18,6 +18,7 @@ use uuid::Uuid;
 use crate::address::Address;
 use crate::advice::refused;
 use crate::cluster::Cluster;
+use crate::host_names::HostNames;
 use crate::peer_name::PeerName;
 use crate::{Code, Failure};
 
@@ -163,9 +164,24 @@ impl Metadata {
         daemons
     }
 
+    /// Puts the address of a host in the place of its name.
+    pub(crate) fn by_address(&self, name: &PeerName) -> PeerName {
+        let host = |address: &Address| {
+            let host = HostNames::of(&self.peers).host_named(address.host());
+            let found = host.and_then(|host| format!("{host}:{}", address.port()).parse().ok());
+            found.unwrap_or_else(|| address.clone())
+        };
+        match name {
+            PeerName::Id(_) | PeerName::Uuid(_) => name.clone(),
+            PeerName::Address(address) => PeerName::Address(host(address)),
+            PeerName::Host(address) => PeerName::Host(host(address)),
+            PeerName::WholeHost(address) => PeerName::WholeHost(host(address)),
+        }
+    }
+
     /// The daemons with this name: one, or those of a host.
     fn named(&self, name: &PeerName) -> Result<Vec<Daemon>, Failure> {
-        let mut found = self.daemons();
+        let (mut found, name) = (self.daemons(), &self.by_address(name));
         found.retain(|daemon| daemon.is(name));
         match (name, &found[..]) {
             (_, []) => Err(Failure::new(Code::NotFound, format!("there is no disk {name}"))
@@ -180,7 +196,7 @@ impl Metadata {
 
     /// The one daemon with this name. Of several on a host, that is the one at the default port.
     pub fn find(&self, name: &PeerName) -> Result<Daemon, Failure> {
-        match (name, &self.named(name)?[..]) {
+        match (&self.by_address(name), &self.named(name)?[..]) {
             (_, [one]) => Ok(one.clone()),
             (PeerName::Host(address), several) if several.iter().any(|it| it.is_at(address)) => {
                 self.find(&PeerName::Address(address.clone()))
@@ -206,9 +222,10 @@ impl Metadata {
     /// Refuses the bare name of a host unless it has one peer, at the default port. Scripts use the name for that one, also
     /// when it is gone.
     pub fn check_unambiguous(&self, name: &PeerName) -> Result<(), Failure> {
-        let PeerName::Host(address) = name else { return Ok(()) };
+        let host = &self.by_address(name);
+        let PeerName::Host(address) = host else { return Ok(()) };
         let mut found = self.daemons();
-        found.retain(|daemon| daemon.is(name));
+        found.retain(|daemon| daemon.is(host));
         let Some(other) = found.iter().find(|daemon| !daemon.is_at(address)) else { return Ok(()) };
         let one = found.iter().find(|daemon| daemon.is_at(address)).unwrap_or(other);
         Err(Failure::new(Code::Ambiguous, format!("{name} is a host")).with_hint(format!(

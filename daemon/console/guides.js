@@ -57,11 +57,12 @@ function reboot(cluster, name) {
   const check = `peers/${encodeURIComponent(name)}/ok-to-stop`;
   const verdict = user() && !wasDown ? read(`api/v1/${check}`, REFRESH_MS) : {};
   const served = cluster.volumes.filter(
-    (/** @type {Row} */ it) => it.client?.match(/ on ([^ ,.]+)/)?.[1] === name.split('.')[0],
+    (/** @type {Row} */ it) =>
+      it.client?.match(/ on ([^ ,.]+)/)?.[1] === (host.peers[0].host_name ?? name.split('.')[0]),
   );
   return {
-    title: `Reboot ${name}`,
-    end: `${name} is back, and all data has all its copies.`,
+    title: `Reboot ${host.title}`,
+    end: `${host.title} is back, and all data has all its copies.`,
     steps: [
       [
         'Check that the cluster can do without it',
@@ -120,13 +121,10 @@ function replace(cluster, id) {
   const hasSuccessor = members.some((/** @type {string} */ it) => !before?.includes(it));
   const hurt = cluster.volumes.filter((/** @type {Row} */ it) => it.state === 'unavailable');
   const hasFailed = act.hasFailed(old);
-  // A host whose only disk is dead may know no other host.
-  const other = cluster.peers.find((/** @type {Row} */ it) => it.state === 'up');
-  const isAlone = other && !cluster.peers.some((/** @type {Row} */ it) => it.host === host && it.state === 'up');
-  const onHost = (/** @type {import('./dialog.js').Words} */ words) =>
-    shell(`sudo ${commandLine([...words, ...(isAlone ? ['-C', other.address] : [])])}`);
+  const title = hostsOf(cluster).find(it => it.name === host)?.title ?? host;
+  const onHost = (/** @type {import('./dialog.js').Words} */ words) => shell(`sudo ${commandLine(words)}`);
   return {
-    title: `Replace disk ${id} on ${host}`,
+    title: `Replace disk ${id} on ${title}`,
     end: 'The new disk has taken over. The old one still has the key of the cluster, so erase or destroy it.',
     steps: [
       [
@@ -138,11 +136,11 @@ function replace(cluster, id) {
         ),
       ],
       [
-        `Install the new disk on ${host}`,
+        `Install the new disk on ${title}`,
         hasSuccessor || joined.some(own),
         text(
           hasFailed
-            ? `Run this on ${host}. It shows the serial number and the service of the old disk, and the unused devices. ` +
+            ? `Run this on ${title}. It shows the serial number and the service of the old disk, and the unused devices. ` +
                 'If you swap the drives while the host runs, first stop that service with sudo systemctl stop SERVICE.'
             : 'Leave the old one in place while it works, so that no copy is missing meanwhile. Look up the new device:',
         ),

@@ -5,7 +5,7 @@ import { href } from './address.js';
 import { element } from './dom.js';
 import { bytes, count, latency, span, whole } from './format.js';
 import { guide } from './guides.js';
-import { hostBadges, hostsOf, isInMaintenance, rebuild, stateOf } from './map.js';
+import { hostBadges, hostsOf, hostTitle, isInMaintenance, rebuild, stateOf } from './map.js';
 import { actions, number, table, text, word } from './table.js';
 import { ago, badge, card, faint, filterBox, heading, matches, withNote } from './widgets.js';
 
@@ -101,9 +101,9 @@ const PATHS = {
 
 /** @type {(cluster: Row, host: import('./map.js').Host) => HTMLElement} */
 function hostCard(cluster, host) {
-  const { name, peers } = host;
+  const { name, title, peers } = host;
   return card(
-    name,
+    title,
     [
       element('span.badges', {}, peers[0].zone && element('small', {}, peers[0].zone), hostBadges(cluster, host)),
       element(
@@ -127,7 +127,7 @@ function voters({ peers, group, quorum }) {
     return element(
       'li',
       {},
-      `${peer.host}, disk ${act.handle(peer)}: ${peer.vote}`,
+      `${hostTitle(peer)}, disk ${act.handle(peer)}: ${peer.vote}`,
       lag > 0 && `, ${count(lag, 'change')} behind`,
     );
   };
@@ -149,8 +149,8 @@ function voters({ peers, group, quorum }) {
 export function hosts(cluster, [kind, subject]) {
   if (!cluster.peers) return [heading('Hosts'), faint('They are not known while too few hosts answer.')];
   if (kind) return guide(cluster, kind, subject);
-  const found = hostsOf(cluster).filter(({ name, peers }) =>
-    matches([name, ...peers.flatMap(it => [it.zone, it.data_dir, it.device, it.state])]),
+  const found = hostsOf(cluster).filter(({ title, peers }) =>
+    matches([title, ...peers.flatMap(it => [it.zone, it.data_dir, it.device, it.state])]),
   );
   const paths = cluster.paths.filter((/** @type {Row} */ it) =>
     found.some(({ name }) => name === it.from || name === it.to),

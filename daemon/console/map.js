@@ -7,13 +7,18 @@ import { bytes, count, naturally, rate, span } from './format.js';
 import { badge, link, now } from './widgets.js';
 
 /** @typedef {import('./api.js').Row} Row */
-/** @typedef {{name: string, peers: Row[]}} Host */
+/** @typedef {{name: string, title: string, peers: Row[]}} Host `name` is from its address, and `title` is for people */
+
+/** @type {(peer: Row) => string} */
+export const hostTitle = ({ host, host_name }) => (host_name ? `${host_name} (${host})` : (host ?? 'unknown'));
 
 /** @type {(cluster: Row) => Host[]} */
 export function hostsOf({ peers = [] }) {
   const hosts = /** @type {Map<string, Row[]>} */ (new Map());
   for (const peer of peers) hosts.set(peer.host ?? 'unknown', [...(hosts.get(peer.host ?? 'unknown') ?? []), peer]);
-  return [...hosts].map(([name, peers]) => ({ name, peers })).sort((a, b) => naturally(a.name, b.name));
+  return [...hosts]
+    .map(([name, peers]) => ({ name, title: hostTitle(peers[0]), peers }))
+    .sort((a, b) => naturally(a.title, b.title));
 }
 
 /**
@@ -81,7 +86,7 @@ export const map = cluster =>
         element(
           'header',
           {},
-          element('h3', {}, link(host.name, ['hosts'], { q: host.name })),
+          element('h3', {}, link(host.title, ['hosts'], { q: host.name })),
           element('small', {}, host.peers[0].zone),
         ),
         element(

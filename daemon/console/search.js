@@ -25,9 +25,9 @@ function entries(cluster, menu) {
     ...Object.entries(menu).map(([name, own]) => ({ kind: 'page', name, href: href([own]) })),
     { kind: 'guide', name: 'Add a host', href: href(['hosts', 'add']) },
     ...problems.map(it => ({ kind: 'problem', name: parts(it)[0], href: href(['']) })),
-    ...hostsOf(cluster).flatMap(({ name }) => [
-      { kind: 'host', name, href: href(['hosts'], { q: name }) },
-      { kind: 'guide', name: `Reboot ${name}`, href: href(['hosts', 'reboot', name]) },
+    ...hostsOf(cluster).flatMap(({ name, title }) => [
+      { kind: 'host', name: title, href: href(['hosts'], { q: name }) },
+      { kind: 'guide', name: `Reboot ${title}`, href: href(['hosts', 'reboot', name]) },
     ]),
     ...volumes.map(it => ({ kind: 'volume', name: it.name, href: href(['volume', it.name]), texts: textsOf(it) })),
     ...peers.map(it => ({

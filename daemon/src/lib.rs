@@ -21,6 +21,7 @@ mod mounted;
 mod nbd;
 mod oidc;
 mod options;
+mod other_hosts;
 mod outdated;
 mod own_address;
 mod panics;

@@ -25,6 +25,7 @@ use crate::listen::Backends;
 use crate::metadata_disk::METADATA_DIR;
 use crate::monitor::Monitor;
 use crate::options::Options;
+use crate::other_hosts::OtherHosts;
 use crate::own_address::own_address;
 use crate::place::{Fit, Place};
 use crate::registration::PeerOptions;
@@ -172,7 +173,7 @@ fn peer_options(options: &Options, place: &Place) -> PeerOptions {
         moved_from: options.moved_from.as_ref().map(Address::to_string),
         data_dir: options.data_dir.clone(),
         class: options.class.clone().filter(|_| !place.is_swapped()),
-        site: Some(site::find(options.machine.as_deref(), &options.data_dir)),
+        site: Some(site::find(&place.address, options.machine.as_deref(), &options.data_dir)),
     }
 }
 
@@ -290,6 +291,10 @@ async fn run_member(
                     let prober = PathProber::new(identity, address.as_str(), storage.view.clone());
                     let probing = member.workers().drive(prober);
                     tokio::spawn(stop.clone().run_until_cancelled_owned(probing));
+                    if let Some(others) = OtherHosts::new(address, &storage.view) {
+                        let noting = member.workers().drive(others);
+                        tokio::spawn(stop.clone().run_until_cancelled_owned(noting));
+                    }
                     let open = async {
                         place.settle().await?;
                         storage.open(options, cluster, member.own_service(), &data.next()).await

@@ -1,12 +1,15 @@
-//! Where this daemon runs: its machine, its data directory, its device and the class of that.
+//! Where this daemon runs: its host and machine, its data directory, its device and the class of that.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::unistd::gethostname;
 use torus_base::{Backoff, retry};
 use torus_blockstore::{DiskClass, PeerId};
+use torus_client::address::Address;
 use torus_host::mounts::Mount;
 use torus_metadata::{Command, Error, MetadataService, Refusal, Site};
 
@@ -19,7 +22,7 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// The site of a daemon. `machine` is what the operator calls its machine.
-pub(crate) fn find(machine: Option<&str>, data_dir: &Path) -> Site {
+pub(crate) fn find(address: &Address, machine: Option<&str>, data_dir: &Path) -> Site {
     // Terminals show these texts.
     let text = |path: &Path| path.to_string_lossy().replace(char::is_control, "?");
     let boot_id = || Some(fs::read_to_string(BOOT_ID).ok()?.trim().to_owned());
@@ -30,7 +33,17 @@ pub(crate) fn find(machine: Option<&str>, data_dir: &Path) -> Site {
         machine: machine.map(str::to_owned).or_else(boot_id).unwrap_or_default(),
         device: mount.map(|it| text(&it.source)).unwrap_or_default(),
         data_dir: data_dir.as_deref().map(text).unwrap_or_default(),
+        host_name: gethostname().ok().and_then(|name| shown_name(address, name.to_str()?)),
     }
+}
+
+/// The first part of the host's name, if it says more than the address, and commands could not take it for something else.
+fn shown_name(address: &Address, name: &str) -> Option<String> {
+    let name = name.split('.').next()?;
+    let is_word = name.starts_with(|it: char| it.is_ascii_alphabetic())
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '-');
+    let is_number = address.as_str().parse::<SocketAddr>().is_ok_and(|it| !it.ip().is_loopback());
+    (is_number && is_word && name != "localhost").then(|| name.to_ascii_lowercase())
 }
 
 /// Where sysfs describes the block device of a file system. `None` if it has none, like ZFS and NFS.
@@ -54,9 +67,17 @@ fn class_at(directory: &Path) -> Option<DiskClass> {
     Some(DiskClass::of_disk(flag.trim() != "0"))
 }
 
-/// Records the site of a registered peer, as soon as all members have a version that knows sites.
+/// Records the site of a registered peer, each part as soon as all members have a version that knows it.
 pub(crate) async fn record(metadata: Arc<dyn MetadataService>, peer: PeerId, site: Site) {
-    let describe = || metadata.execute(Command::DescribePeer { peer, site: site.clone() });
+    let send = |site| metadata.execute(Command::DescribePeer { peer, site });
+    let describe = || async {
+        let sent = send(site.clone()).await;
+        // The class must not wait for the end of an upgrade. This changes nothing when it is repeated.
+        if matches!(sent, Err(Error::Refused(Refusal::Level { .. }))) {
+            send(Site { host_name: None, ..site.clone() }).await?;
+        }
+        sent
+    };
     let should_retry = |error: &Error| {
         tracing::debug!(%error, "cannot record where this peer runs yet");
         matches!(error, Error::Refused(Refusal::Level { .. }))
@@ -70,6 +91,16 @@ pub(crate) async fn record(metadata: Arc<dyn MetadataService>, peer: PeerId, sit
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_host_that_is_known_by_a_number_reports_its_name() {
+        let name = |address: &str, name| shown_name(&address.parse().unwrap(), name);
+        assert_eq!(name("10.0.0.2", "Node2.example.org").as_deref(), Some("node2"));
+        assert_eq!(name("[fd00::2]:40001", "node-2").as_deref(), Some("node-2"));
+        for (address, own) in [("node2", "node2"), ("127.0.0.1", "node2"), ("10.0.0.2", "7")] {
+            assert_eq!(name(address, own), None);
+        }
+    }
 
     #[test]
     fn a_partition_has_the_class_of_its_disk() {

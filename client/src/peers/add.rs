@@ -169,6 +169,7 @@ fn choose(
 ) -> Result<Vec<Peer>, Failure> {
     let mut chosen: Vec<Peer> = Vec::new();
     for name in names {
+        let name = &metadata.by_address(name);
         let named = metadata.peers.iter().filter(|peer| Daemon::from(*peer).is(name));
         let named: Vec<&Peer> = named.collect();
         let status = |peer: &&Peer| statuses.get(&peer.id);

@@ -11,6 +11,7 @@ use super::classes::{Class, classes};
 use super::group::{Group, Member};
 use super::layouts::{LayoutSpace, layouts};
 use super::redundancy::Safety;
+use crate::host_names::HostNames;
 use crate::metadata::{Daemon, Metadata};
 use crate::peers::probe::Statuses;
 use crate::peers::space::Free;
@@ -55,6 +56,8 @@ pub struct Row {
     #[serde(flatten)]
     pub daemon: Daemon,
     pub host: Option<String>,
+    /// What that host calls itself, if `host` is a number and no other host has this name.
+    pub host_name: Option<String>,
     pub zone: String,
     /// As the peer has reported them.
     machine: Option<String>,
@@ -157,6 +160,7 @@ impl Row {
         };
         Self {
             host: daemon.host().map(str::to_owned),
+            host_name: None,
             machine: reported(|site| &site.machine),
             data_dir: reported(|site| &site.data_dir),
             device: reported(|site| &site.device),
@@ -320,9 +324,12 @@ impl Peers {
         statuses: &Statuses,
         symptoms: &HealthReports,
     ) -> Self {
-        let daemons = metadata.daemons().into_iter();
-        let peers: Vec<_> =
-            daemons.map(|daemon| Row::new(metadata, group, statuses, daemon)).collect();
+        let names = HostNames::of(&metadata.peers);
+        let row = |daemon: Daemon| Row {
+            host_name: daemon.host().and_then(|host| names.name_of(host)).map(str::to_owned),
+            ..Row::new(metadata, group, statuses, daemon)
+        };
+        let peers = Vec::from_iter(metadata.daemons().into_iter().map(row));
         let ring = metadata.ring.version.0;
         let is_settled = |row: &Row| {
             let work = row.work.as_ref();

@@ -333,6 +333,9 @@ pub struct Site {
     pub device: String,
     #[n(3)]
     pub class: Option<DiskClass>,
+    /// What the host calls itself, if its address is a number. From level 11 on.
+    #[n(4)]
+    pub host_name: Option<String>,
 }
 
 /// The host of `HOST:PORT`.

@@ -28,6 +28,7 @@ pub(crate) fn list(peers: &Peers, columns: Columns) -> String {
     let is_overview = columns != Columns::WithDisks;
     let headings = [
         (">ID", true),
+        ("HOST", peers.peers.iter().any(|row| row.host_name.is_some())),
         ("ADDRESS", true),
         ("STATE", true),
         ("?VOTE", columns != Columns::Overview { has_votes: false }),
@@ -83,6 +84,7 @@ fn cells(row: &Row, indent: &str) -> Vec<String> {
     let Daemon { id, address, uuid } = &row.daemon;
     let mut cells = vec![
         cell(*id, "-"),
+        cell(row.host_name.as_ref(), ""),
         format!("{indent}{}", address.clone().unwrap_or_else(|| cell(*uuid, ""))),
         Tone::from(&row.state).paint(row.state_text()),
         cell(row.vote, "-"),
@@ -103,9 +105,9 @@ fn cells(row: &Row, indent: &str) -> Vec<String> {
 /// The line of a host.
 fn sums(host: &[&Row]) -> Vec<String> {
     let up = host.iter().filter(|row| row.is_up()).count();
-    let mut cells =
-        vec![String::new(), cell(host[0].host.as_ref(), "?"), format!("{up}/{} up", host.len())];
-    cells.resize(5, String::new());
+    let (name, address) = (cell(host[0].host_name.as_ref(), ""), cell(host[0].host.as_ref(), "?"));
+    let mut cells = vec![String::new(), name, address, format!("{up}/{} up", host.len())];
+    cells.resize(6, String::new());
     let storing = || host.iter().filter(|row| row.member);
     let size: u64 = storing().filter_map(|row| row.size).sum();
     let used: Option<u64> = storing().map(|row| row.used).sum();

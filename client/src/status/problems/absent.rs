@@ -27,6 +27,7 @@ const HAS_OLDER_METADATA: &str = "has older metadata than before, as if it was r
 struct Seen<'a> {
     daemon: Daemon,
     state: &'a State,
+    host_name: Option<&'a str>,
     disk: Option<String>,
     has_left: bool,
     only_votes: bool,
@@ -37,6 +38,7 @@ pub(super) fn of_members(group: &Group) -> Vec<Problem> {
     let seen = group.members.iter().map(|it| Seen {
         daemon: daemon(it),
         state: &it.state,
+        host_name: None,
         disk: None,
         has_left: false,
         only_votes: false,
@@ -52,6 +54,7 @@ pub(super) fn of_peers(
     let seen = store.peers.peers.iter().map(|row| Seen {
         daemon: row.daemon.clone(),
         state: &row.state,
+        host_name: row.host_name.as_deref(),
         disk: row.disk(),
         has_left: row.has_left(),
         only_votes: !row.stores_blocks(),
@@ -91,7 +94,10 @@ fn of_all(
                 let peers = handles(together.iter().map(|it| &it.daemon));
                 let has_left = together.iter().all(|it| it.has_left);
                 let handle: Vec<_> = machine.iter().map(|host| format!("{host}:all")).collect();
-                let name = format!("{} (disks {peers})", hosts::name(&machine));
+                let name = match seen.host_name.zip(host).filter(|_| machine.len() == 1) {
+                    Some((name, host)) => format!("host {name} ({host}, disks {peers})"),
+                    None => format!("{} (disks {peers})", hosts::name(&machine)),
+                };
                 (name, handle.join(" "), state, has_left)
             }
             None => (name_of(seen), handle_of(store, &seen.daemon), seen.state, seen.has_left),
@@ -188,10 +194,11 @@ fn needs_absent_peers(store: &Store, verdicts: &[(&Volume, VolumeHealth)]) -> bo
 
 /// With its disk, if that has to be checked.
 fn name_of(seen: &Seen<'_>) -> String {
+    let of_host = seen.host_name.map(|name| format!(" of {name}")).unwrap_or_default();
     match seen.disk.as_ref().filter(|_| matches!(seen.state, State::Failed | State::Slow)) {
-        Some(disk) => format!("disk {} at {disk}", seen.daemon),
-        None if seen.only_votes => format!("daemon {}", seen.daemon),
-        None => format!("disk {}", seen.daemon),
+        Some(disk) => format!("disk {}{of_host} at {disk}", seen.daemon),
+        None if seen.only_votes => format!("daemon {}{of_host}", seen.daemon),
+        None => format!("disk {}{of_host}", seen.daemon),
     }
 }
 

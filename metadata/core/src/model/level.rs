@@ -17,7 +17,7 @@
 //! |     8 | the CSI driver: retired volumes, eviction, handover of locks, groups of several processes |
 //! |     9 | the machine, data directory and device of a peer; owners of snapshots; clients that share a volume; compaction; compression; classes of disks; erasure codes; notifications; the HTTP API |
 //! |    10 | the time of a leader token, which epochs and INode indexes start from; stamps of stores; new volumes of a class that has members away; the name of the cluster; maintenance of hosts; options of receivers; the states of volumes; probes of the network; [`Healing::slow_peers`]; early cooling; corrected weights; homes; the even split of zones; the roles of viewers and of automation; history |
-//! |    11 | synced lengths of open blocks; cuts of logs whose end is in doubt; the name of the file of fences; the admission check; atomic settings; loans of the reserve; forks and other sacrifices; the faults of disks; lost clients; IDs and shares in the audit trail; a limit of their own for the snapshots of features; the ledger of credentials, tokens and logins; holds, minimums and budgets of histories; delegated appends |
+//! |    11 | synced lengths of open blocks; cuts of logs whose end is in doubt; the name of the file of fences; the admission check; atomic settings; loans of the reserve; forks and other sacrifices; the faults of disks; lost clients; IDs and shares in the audit trail; a limit of their own for the snapshots of features; the ledger of credentials, tokens and logins; holds, minimums and budgets of histories; delegated appends; the names of hosts |
 //!
 //! Tokens are in level 1: only secure clusters have any, and all members of those know them.
 
@@ -27,7 +27,7 @@ use torus_dial::{Role, User};
 
 use crate::model::healing::Healing;
 use crate::model::{
-    Classes, FeatureLevel, Provision, Refusal, Ring, Table, Transaction, VolumeDefaults,
+    Classes, FeatureLevel, Provision, Refusal, Ring, Site, Table, Transaction, VolumeDefaults,
     VolumeEdit, VolumeSetting, Window,
 };
 
@@ -144,6 +144,12 @@ impl Healing {
             Self { rebuild_rate: Some(_), .. } => FeatureLevel(4),
             Self { .. } => FeatureLevel(2),
         }
+    }
+}
+
+impl Site {
+    pub(crate) fn level(&self) -> FeatureLevel {
+        FeatureLevel(if self.host_name.is_some() { 11 } else { 9 })
     }
 }
 

@@ -62,7 +62,8 @@ impl State {
     }
 
     pub(super) fn describe_peer(&mut self, peer: PeerId, site: Site) -> Result<Change, Refusal> {
-        if site.machine.len() > TEXT_MAX || site.data_dir.len().max(site.device.len()) > PATH_MAX {
+        let name_len = site.machine.len().max(site.host_name.as_ref().map_or(0, String::len));
+        if name_len > TEXT_MAX || site.data_dir.len().max(site.device.len()) > PATH_MAX {
             return Err(Refusal::PEER_SITE);
         }
         let peer = self.peers.get_mut(&peer).ok_or(Refusal::NoSuchPeer)?;

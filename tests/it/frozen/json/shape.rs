@@ -58,7 +58,8 @@ const NULLABLE: &[(&str, &[&str])] = &[
         "Web page:volumes[].iops", "throughput", "latency", "used_ms",
     ]),
     ("string", &[
-        "changes[].id", "members[].version", "peers[].version", "peers[].uuid", "peers[].host", "data_dir",
+        "changes[].id", "members[].version", "peers[].version", "peers[].uuid", "peers[].host", "host_name",
+        "data_dir",
         "class", "cold_class", "cold_code", "home_host", "torusctl ring explain:code", "device",
         "machine", "vote", "in_use_by", "client", "parent", "feed", "last", "schedule",
         "Job:error", "Job:store", "evicted", "endpoint", "region", "current_volume",

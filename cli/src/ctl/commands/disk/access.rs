@@ -8,13 +8,11 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use nix::unistd::geteuid;
 use torus_client::address::Address;
 use torus_client::cluster::Cluster;
 use torus_client::credentials::request::{self, Answer, Request};
 use torus_client::credentials::secret_file;
 use torus_client::credentials::token::JoinToken;
-use torus_client::local_daemons::local_addresses;
 use torus_client::metadata::Metadata;
 use torus_client::{Code, Failure};
 use torus_dial::{
@@ -87,14 +85,10 @@ pub(super) async fn connect(
         use_keys(&keys)?;
     }
     let cluster = Cluster::new(&addresses);
-    // Others than root cannot read the keys of a disk that works.
-    let is_alone = given.addresses == local_addresses() && geteuid().is_root();
     match cluster.reach().await {
         Ok(()) => Ok(cluster),
-        Err(failure) if keys.is_empty() && is_alone && failure.code() == Code::Unavailable => {
-            let why = "no disk of this host works, so it cannot reach the cluster";
-            Err(Failure::new(Code::Unavailable, why)
-                .with_hint("repeat the command with -C and the address of another host"))
+        Err(failure) if failure.code() == Code::Unavailable => {
+            Err(failure.with_hint("name a host of the cluster that is up, with -C HOST"))
         }
         Err(failure) if keys.is_empty() && !is_plain() => Err(without_key(&failure)),
         Err(failure) => Err(failure),

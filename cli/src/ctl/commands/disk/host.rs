@@ -66,9 +66,9 @@ impl Host {
         Ok(Self { config: disks[0].config.clone(), disks, devices })
     }
 
-    /// The daemons of this host, and those that they have joined.
+    /// The daemons of this host, those that they have joined, and some that they have known.
     pub(super) fn addresses(&self) -> Result<Vec<Address>, Failure> {
-        let mut addresses = Vec::new();
+        let mut addresses = local_daemons::other_hosts();
         for Disk { config, .. } in &self.disks {
             let local = Address::new(Ipv4Addr::LOCALHOST.into(), config.ports().peer);
             addresses.push(config.address().cloned().unwrap_or(local));

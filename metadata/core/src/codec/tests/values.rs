@@ -300,7 +300,8 @@ prop_compose! {
 
 prop_compose! {
     fn sites()(machine in "[a-z]{0,4}", data_dir in ".{0,9}", device in "[a-z/]{0,9}") -> Site {
-        Site { machine, data_dir, device, class: classes().cold_class }
+        let host_name = Some(machine.clone()).filter(|it| !it.is_empty());
+        Site { machine, data_dir, device, class: classes().cold_class, host_name }
     }
 }
 

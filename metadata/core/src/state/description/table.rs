@@ -37,7 +37,7 @@ impl Command {
                 .audit(move |_| format!("set the number of voters to {count}")),
             Self::RemovePeer(peer) => cluster(1, OPERATOR).risky().audit(|c| format!("remove peer {}", c.peer(*peer))),
             Self::GiveUpPeer(peer) => cluster(5, ADMIN).risky().audit(|c| format!("give up peer {}", c.peer(*peer))),
-            Self::DescribePeer { .. } => cluster(9, DAEMON).unaudited(),
+            Self::DescribePeer { site, .. } => cluster(site.level().0, DAEMON).unaudited(),
             Self::RecordStamp(..) | Self::ReportStore(..) => cluster(10, DAEMON).unaudited(),
             Self::RecordFaults(..) => cluster(11, DAEMON).unaudited(),
             Self::ClearFaults(peer) => cluster(11, OPERATOR)

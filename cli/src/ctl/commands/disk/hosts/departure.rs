@@ -1,6 +1,9 @@
 //! `torusctl host leave`. The services go last, because a repeated command finds the disks by them.
 
+use std::path::Path;
+
 use torus_client::cluster::Cluster;
+use torus_client::local_daemons::OTHER_HOSTS;
 use torus_client::metadata::Daemon;
 use torus_client::text::some_names;
 use torus_client::{Code, Failure};
@@ -15,7 +18,7 @@ use super::credentials;
 use crate::ctl::arguments::Loss;
 use crate::ctl::dry_run::DryRun;
 use crate::report::Report;
-use crate::system::fstab;
+use crate::system::{self, fstab};
 
 pub(super) async fn run(cluster: &Cluster, loss: Loss, dry_run: DryRun) -> Result<Report, Failure> {
     let mut host = Host::read().await?;
@@ -47,6 +50,7 @@ pub(super) async fn run(cluster: &Cluster, loss: Loss, dry_run: DryRun) -> Resul
         to_do.extend(leave::unmount(disk, is_up)?);
         disk.service.remove()?;
     }
+    system::delete(Path::new(OTHER_HOSTS))?;
     to_do.push(match is_alone {
         true => {
             "before you use its disk again, run 'sudo wipefs --all DEVICE', or empty the folder"

@@ -17,6 +17,8 @@ struct HostList {
 #[derive(Serialize)]
 struct HostRecord {
     host: Option<String>,
+    /// What it calls itself, if `host` is a number.
+    host_name: Option<String>,
     state: String,
     #[serde(skip)]
     tone: Tone,
@@ -32,8 +34,9 @@ pub(super) async fn run(cluster: &Cluster) -> Result<Report, Failure> {
     let overview = Overview::read(cluster).await?;
     let hosts = Vec::from_iter(overview.known()?.peers.by_host().iter().map(|it| record(it)));
     let row = |it: &HostRecord| {
+        let host = cell(it.host.as_ref(), "?");
         vec![
-            cell(it.host.as_ref(), "?"),
+            it.host_name.as_ref().map_or_else(|| host.clone(), |name| format!("{name} ({host})")),
             it.tone.paint(&it.state),
             it.disks.to_string(),
             Bytes(it.size).to_string(),
@@ -53,6 +56,7 @@ fn record(daemons: &[&Row]) -> HostRecord {
     };
     HostRecord {
         host: daemons[0].host.clone(),
+        host_name: daemons[0].host_name.clone(),
         state,
         tone: daemons.iter().map(|it| Tone::from(&it.state)).max().unwrap_or(Tone::Bad),
         disks: disks().count(),
