@@ -1,6 +1,7 @@
 //! What every program of Torus needs from its host and its own process: threads, memory, mounts, signals, the log and
 //! the standard streams. It knows nothing of clusters or volumes.
 
+pub mod devices;
 pub mod hangup;
 pub mod heap;
 pub mod helpers;

@@ -20,7 +20,7 @@ use torus_host::mounts;
 use torus_metadata::{Queries, Volume};
 
 use super::{format, service};
-use crate::system::{self, cannot, fstab, resolve, run, signatures, unit};
+use crate::system::{self, cannot, fstab, resolve, run, signatures};
 
 /// The boot does not wait for the cluster, and systemd mounts the volume whenever that answers (systemd.mount(5)).
 const OPTIONS: &str = "_netdev,nofail,x-systemd.device-timeout=infinity,discard,noatime";
@@ -99,11 +99,10 @@ async fn mount_volume(cluster: &Cluster, name: &str, folder: &Path) -> Result<St
     }
     let (kind, point) = (mounted?, fstab::field(&folder.to_string_lossy()));
     service.set_drop_in(&service::drop_in(&daemons))?;
-    service.enable()?;
     if !is_listed {
         fstab::add(&format!("{} {point} {kind} {OPTIONS} 0 0", device.display()))?;
     }
-    unit::reload()?;
+    service.enable()?;
     Ok(format!("{text}Volume {name} is mounted on {}, now and at every boot.\n", folder.display()))
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use tokio::process::Command;
 use torus_client::Failure;
 use torus_client::size::Bytes;
+use torus_host::devices;
 
 use super::mounts::{output_of, run};
 use crate::FileSystem;
@@ -78,7 +79,7 @@ pub(super) async fn mount(
 
 /// Makes a mounted file system fill its device, and checks that it does.
 pub(super) async fn grow(kind: FileSystem, device: &Path, path: &Path) -> Result<(), Failure> {
-    let room = device_size(device)?;
+    let room = devices::size(device)?;
     if size(kind, device, path).await? + (1 << 20) > room {
         return Ok(());
     }
@@ -94,12 +95,6 @@ pub(super) async fn grow(kind: FileSystem, device: &Path, path: &Path) -> Result
             Bytes(room)
         ))),
     }
-}
-
-/// In bytes. The device is not opened: it may wait for its process.
-pub(super) fn device_size(device: &Path) -> Result<u64, Failure> {
-    let folder = Path::new("/sys/block").join(device.file_name().unwrap_or_default());
-    Ok(fs::read_to_string(folder.join("size"))?.trim().parse::<u64>()? * 512)
 }
 
 /// In bytes, with all that the file system needs for itself.

@@ -11,8 +11,9 @@ use torus_client::Failure;
 use torus_client::cluster::wait_for;
 use torus_client::metadata::Metadata;
 use torus_client::size::Bytes;
+use torus_host::devices;
 
-use super::file_systems::{device_size, grow};
+use super::file_systems::grow;
 use super::notes::{Disk, Folder, Staged, remove};
 use super::{Attach, Node, loops, mounts, rights};
 use crate::condition::condition;
@@ -111,7 +112,7 @@ impl Node {
         if disk.attach == Attach::Fuse {
             loops::resize(&device, size)?;
         }
-        let has_grown = async || Ok((device_size(&device)? / 512 >= size / 512).then_some(()));
+        let has_grown = async || Ok((devices::size(&device)? / 512 >= size / 512).then_some(()));
         let late = || {
             Status::unavailable(format!(
                 "{} does not have its new size yet; see 'torusctl status'",
@@ -149,7 +150,7 @@ impl Node {
         let usage = match (&problem, &disk.device) {
             (Some(_), _) | (_, None) => Vec::new(),
             (None, Some(_)) if staged.usage.file_system.is_some() => usage_of(path.into()).await?,
-            (None, Some(device)) => vec![usage(wire::Unit::Bytes, device_size(device)?, 0, 0)],
+            (None, Some(device)) => vec![usage(wire::Unit::Bytes, devices::size(device)?, 0, 0)],
         };
         let condition = match problem {
             Some(message) => wire::Condition { is_abnormal: true, message },

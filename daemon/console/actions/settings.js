@@ -123,9 +123,6 @@ function inOrder(rows) {
   return [...known, ...rows.filter(it => !WORDS[it.field])];
 }
 
-/** @param {Row} row */
-const optionOf = row => (row.field === 'replication' ? 'copies' : row.option);
-
 /** @type {(row: Row) => Omit<Field, 'name'>} */
 const wordsOf = ({ field, option, help }) => WORDS[field] ?? { group: OTHERS, label: capitalised(option), hint: help };
 
@@ -153,7 +150,7 @@ export function settingsForm(cluster, { present, isNew, areDefaults }) {
     const field = {
       ...words,
       name: row.field,
-      option: optionOf(row),
+      option: row.option,
       value,
       group: areDefaults ? undefined : words.group,
     };
@@ -192,7 +189,7 @@ export function settingsForm(cluster, { present, isNew, areDefaults }) {
   const words = (row, text) => {
     if (row.kind === 'switch') return [`--${text === 'on' ? '' : 'no-'}${row.option}`];
     if (row.kind === 'labels') return changedLabels(row, text).flatMap(it => option(row.option, it));
-    return option(optionOf(row), word(row, text));
+    return option(row.option, word(row, text));
   };
   /** @type {(row: Row, text: string) => unknown} */
   const json = (row, text) => {

@@ -91,7 +91,7 @@ fn arguments(row: &Setting) -> Vec<Arg> {
         Arg::new(name).long(name.replace('_', "-")).help(help).value_parser(row.parse)
     };
     let main = match row.group {
-        Group::Copies => option(row.name, row.help).long("copies").visible_alias(row.name),
+        Group::Copies => option(row.name, row.help).long(row.option()).visible_alias(row.name),
         _ => option(row.name, row.help),
     };
     match row.form {

@@ -88,7 +88,10 @@ pub type Shown = (&'static str, fn(&Volume) -> Option<String>);
 impl Setting {
     /// The name of its option and of its default, as users type it.
     pub fn option(&self) -> String {
-        self.name.replace('_', "-")
+        match self.group {
+            Group::Copies => "copies".to_owned(),
+            _ => self.name.replace('_', "-"),
+        }
     }
 
     /// The names of its one or two options.

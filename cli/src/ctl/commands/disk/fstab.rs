@@ -8,7 +8,7 @@ use torus_client::Failure;
 use uuid::Uuid;
 
 use crate::system::fstab::{self, is_mounted};
-use crate::system::{self, cannot};
+use crate::system::{self, cannot, unit};
 
 /// Only `torusctl disk` mounts file systems in this directory.
 const MOUNT_POINTS: &str = "/var/lib/torus-disks";
@@ -65,7 +65,7 @@ pub(super) fn release(point: &Path, has_failed: bool) -> Result<(), Failure> {
         let lazy = has_failed.then_some(Path::new("--lazy"));
         system::run("umount", lazy.into_iter().chain([point]))?;
     }
-    system::run("systemctl", ["daemon-reload"])?;
+    unit::reload()?;
     match fs::remove_dir(point) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot("delete", point)(error)),
         _ => Ok(()),

@@ -131,7 +131,10 @@ impl<'a> OldDisk<'a> {
     /// Removes a failed disk before its successor starts. Returns what is left to do.
     pub(super) async fn give_up(&self, new: &NewDaemon<'_>) -> Result<Vec<String>, Failure> {
         let Self { host, session, disk, loss, .. } = *self;
-        remove_peers(session, slice::from_ref(disk), loss).await?;
+        if let Some(peer) = &disk.peer {
+            let (names, progress) = ([name_of(peer)?], Progress::idle());
+            leave::remove(&session.cluster, &names, loss.into(), &progress).await?;
+        }
         let mut to_do = check_forgotten(session, disk, false).await?;
         if new.dir != disk.dir {
             to_do.extend(unmount(disk, false)?);

@@ -1,6 +1,5 @@
 //! `torusctl volume resize`, for one volume.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use torus_client::records::volumes::VolumeResult;
 use torus_client::size::{self, Bytes, Rounding};
 use torus_client::volumes::operations::{self, Shrinking};
 use torus_client::{Code, Failure};
+use torus_host::devices;
 use torus_metadata::Volume;
 
 use crate::ctl::progress::Progress;
@@ -31,7 +31,8 @@ pub(super) async fn resize(
     let progress = Progress::idle();
     let resizing = operations::resize(cluster, volume, size, rounding, shrinking, limit, &progress);
     let resized = resizing.await.map_err(|failure| {
-        if discard || size.0 >= former || failure.code() == Code::Usage {
+        // A program that has the volume open reports data beyond the new size without its code.
+        if discard || size.0 >= former || !matches!(failure.code(), Code::Unsafe | Code::Failed) {
             return failure;
         }
         failure.with_hint(format!(
@@ -42,11 +43,11 @@ pub(super) async fn resize(
     let size = resized.value.size;
     let device = Path::new(fstab::VOLUMES).join(name);
     // The next command is usually resize2fs, which would find nothing to do before the disk has followed.
-    let has_followed = async || Ok((size_of_device(&device) != Some(former)).then_some(()));
+    let has_followed = async || Ok((devices::size(&device).ok() != Some(former)).then_some(()));
     if size > former {
         wait_for(DEVICE_TIMEOUT, has_followed).await?;
     }
-    let clients = match volume.user().is_some() && size_of_device(&device) != Some(size) {
+    let clients = match volume.user().is_some() && devices::size(&device).ok() != Some(size) {
         true => " A mounted disk follows within seconds; other clients must reconnect.",
         false => "",
     };
@@ -58,10 +59,4 @@ pub(super) async fn resize(
         report = report.with_next_step(step);
     }
     Ok(report.with_changed(size != former).with_warnings(resized.warnings))
-}
-
-/// `None` if this host has no such disk. sysfs counts sectors of 512 bytes (Documentation/ABI/stable/sysfs-block of Linux).
-fn size_of_device(link: &Path) -> Option<u64> {
-    let disk = Path::new("/sys/class/block").join(link.canonicalize().ok()?.file_name()?);
-    Some(fs::read_to_string(disk.join("size")).ok()?.trim().parse::<u64>().ok()? * 512)
 }
