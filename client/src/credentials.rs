@@ -207,7 +207,7 @@ fn client_of(
                 utc(now_ms())
             ),
         )
-        .with_hint("an admin creates new ones with 'torusctl client create NAME'"));
+        .with_hint("an admin creates new ones with 'torusctl credentials create NAME'"));
     }
     Ok(TlsClient::for_user(all)?)
 }

@@ -277,10 +277,10 @@ def change_the_cluster_and_test_a_receiver(it: Console, lab: Lab) -> None:
 
 
 def add_a_viewer_who_looks_from_another_host(it: Console, lab: Lab) -> None:
-    command = "client create app --role client --volume wiki --volume data:ro --ttl 14d"
+    command = "credentials create app --role client --volume wiki --volume data:ro --ttl 14d"
     it.do("Add a user", command, name="app", role="client", volumes="wiki", readable="data", ttl="14 days")
     it.secret()
-    it.do("Add a user", "client create eve --role viewer", name="eve")
+    it.do("Add a user", "credentials create eve --role viewer", name="eve")
     token = it.secret()
     files = ["-keyout", "/srv/server-key.pem", "-out", "/srv/server-cert.pem"]
     subprocess.run(
@@ -300,7 +300,7 @@ def add_a_viewer_who_looks_from_another_host(it: Console, lab: Lab) -> None:
         expect(eve.page.locator("main")).to_contain_text(answer)
     eve.refuses("Create a volume", "The role of viewer/eve does not allow this")
     expect(it.button("End token of viewer/eve")).to_be_visible()
-    it.do("Revoke viewer/eve", "client revoke", confirm="viewer/eve")
+    it.do("Revoke viewer/eve", "credentials revoke", confirm="viewer/eve")
     expect(eve.page.locator("#password")).to_be_visible()
     expect(eve.view).to_be_empty()
     wait_for("its daemon is back", lambda: all(peer["state"] == "up" for peer in lab.peers()))

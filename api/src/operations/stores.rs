@@ -50,7 +50,7 @@ inputs! {
         url: String,
         /// By default, the last part of the URL.
         name: Option<Name>,
-        /// Encrypts the store. Without it, nothing can be restored.
+        /// Encrypts the store. If it is lost, nothing can be restored.
         passphrase: Option<String>,
         /// Only list, verify and restore.
         #[serde(default)]

@@ -19,7 +19,7 @@ pub struct Location {
     /// The S3 region [default: us-east-1]
     #[arg(long)]
     pub region: Option<String>,
-    /// File with the passphrase that encrypts the store. Without it, nothing can be restored.
+    /// File with the passphrase that encrypts the store. If it is lost, nothing can be restored.
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
     /// Only read the store, as it was at an earlier time like '2026-12-20 14:30'. The bucket needs versioning.

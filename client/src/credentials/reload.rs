@@ -58,7 +58,7 @@ impl SecurityArguments {
         for file in self.files().unwrap_or_default() {
             if let Some(lifetime) = lifetime_of(&file) {
                 let advice = "this program renews them only if it owns the file and may write to its directory; \
-                              'torusctl client create NAME' makes new ones";
+                              'torusctl credentials create NAME' makes new ones";
                 announce(&format!("the credentials in {}", file.display()), lifetime, advice);
             }
         }

@@ -88,7 +88,7 @@ export const addStore = () =>
           name: 'passphrase',
           label: 'Passphrase',
           type: 'password',
-          hint: 'It encrypts the store. Without it, nothing can be restored',
+          hint: 'It encrypts the store. If you lose it, nothing can be restored',
           codes: ['bad-key'],
         },
         {

@@ -48,7 +48,7 @@ export const addUser = cluster =>
       ],
       commands: it => [
         [
-          'client',
+          'credentials',
           'create',
           it.name,
           '--role',
@@ -91,7 +91,7 @@ export const revoke = ({ id, user: name }) =>
       title: `Revoke ${name}`,
       note: `${name === user()?.user ? 'You are logged in under this name. ' : ''}All programs that use these credentials lose their volumes at once.`,
       confirm: () => name,
-      commands: () => [['client', 'revoke', id]],
+      commands: () => [['credentials', 'revoke', id]],
       changes: () => [['DELETE', `users/${id}`]],
     }),
   );
@@ -111,7 +111,7 @@ export const revokeLogin = ({ id, kind, user: name }) =>
   action('End', `${kind} of ${name}`, 'revoke_login', () =>
     ask({
       title: `End this ${kind} of ${name}`,
-      commands: () => [['client', 'revoke-login', id]],
+      commands: () => [['credentials', 'revoke-login', id]],
       changes: () => [['DELETE', `logins/${id}`]],
     }),
   );

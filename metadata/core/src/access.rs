@@ -147,17 +147,17 @@ pub enum Forbidden {
     #[error("the credentials of {user} were revoked")]
     Revoked { user: String },
     #[error(
-        "the credentials of {user} have expired; an admin creates new ones with 'torusctl client create NAME'"
+        "the credentials of {user} have expired; an admin creates new ones with 'torusctl credentials create NAME'"
     )]
     Expired { user: String },
     #[error(
         "the credentials of {user} ended with their authority; an admin creates new ones with \
-         'torusctl client create NAME'"
+         'torusctl credentials create NAME'"
     )]
     Superseded { user: String },
     #[error(
         "the cluster has no record of the credentials of {user}; an admin creates new ones with \
-         'torusctl client create NAME'"
+         'torusctl credentials create NAME'"
     )]
     Unknown { user: String },
     #[error("{user} may not do this; ask an admin of the cluster")]

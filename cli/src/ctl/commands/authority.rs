@@ -12,7 +12,7 @@ use crate::report::Report;
 const REPLACED_NOW: &str = "\
 All hosts have a new key, and your credentials are renewed. All other credentials are now invalid.
 To do: restart the daemons one after another, which ends open connections, and create new credentials with
-'torusctl client create'.
+'torusctl credentials create'.
 ";
 
 const REPLACED: &str = "\

@@ -41,7 +41,7 @@ pub fn of_credentials(credentials: &IssuedCredentials, now_ms: u64) -> Option<Pr
         ),
         Phase::Expired if now_ms - expires_ms < lifetime.notice_ms() => (
             ProblemCode::CredentialsExpired,
-            "if they are still needed, create new ones with 'torusctl client create NAME'",
+            "if they are still needed, create new ones with 'torusctl credentials create NAME'",
         ),
         // Credentials are valid before their creation, whose time is that of another clock.
         Phase::NotYetValid | Phase::Valid | Phase::Expired => return None,

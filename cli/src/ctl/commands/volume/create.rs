@@ -26,8 +26,8 @@ pub(super) async fn empty(cluster: &Cluster, arguments: &CreateVolume) -> Result
     }
     let text = format!("Created volume {name} of {}.\n", Bytes(value.volume.size));
     let next = format!(
-        "'torusblk nbdserve {name}' serves it to NBD clients, 'sudo torusblk attach {name}' makes it a \
-         disk of this host."
+        "'sudo torusblk mount {name} FOLDER' mounts it on this host; 'torusblk nbdserve {name}' \
+         serves it to virtual machines."
     );
     let report = Report::new(text, records::volume(&value.volume, &[]));
     Ok(report.with_changed(true).with_warnings(warnings).with_next_step(next))
