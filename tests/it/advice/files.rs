@@ -67,7 +67,7 @@ impl Site {
         };
         let mut kinds: Vec<_> = files_in(&dir).into_iter().map(|it| (kind(&it), it)).collect();
         // Drafts, and the metadata that the daemon has set aside.
-        kinds.retain(|(kind, _)| !kind.ends_with(".new") && !kind.starts_with("metadata/damaged/"));
+        kinds.retain(|(kind, _)| !kind.ends_with(".new") && !kind.starts_with("metadata/damaged"));
         kinds.sort();
         kinds
     }
