@@ -4,19 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use torus_metadata::Peer;
 
-/// The name of each host that has one to itself. Hosts that were cloned from one image often share theirs.
+/// The name of each host that has exactly one, and has it to itself. Hosts that were cloned from one image often share theirs,
+/// and a new host may have the address of a dead one.
 pub(crate) struct HostNames<'a>(BTreeMap<&'a str, &'a str>);
 
 impl<'a> HostNames<'a> {
     pub(crate) fn of(peers: &'a [Peer]) -> Self {
-        let mut hosts: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-        for peer in peers {
-            let name = peer.site.as_ref().and_then(|site| site.host_name.as_deref());
-            hosts.entry(name.unwrap_or(peer.host())).or_default().insert(peer.host());
+        let name = |peer: &'a Peer| Some((peer.host(), peer.site.as_ref()?.host_name.as_deref()?));
+        let pairs = BTreeSet::from_iter(peers.iter().filter_map(name));
+        let mut uses = BTreeMap::<&str, usize>::new();
+        for word in pairs.iter().flat_map(|(host, name)| [*host, *name]) {
+            *uses.entry(word).or_default() += 1;
         }
-        let unique = hosts.into_iter().filter(|(_, hosts)| hosts.len() == 1);
-        let pairs = unique.filter_map(|(name, hosts)| Some((*hosts.first()?, name)));
-        Self(pairs.filter(|(host, name)| host != name).collect())
+        let addresses = BTreeSet::from_iter(peers.iter().map(Peer::host));
+        let is_unique = |(host, name): &(&str, &str)| {
+            uses[host] == 1 && uses[name] == 1 && !addresses.contains(name)
+        };
+        Self(pairs.iter().copied().filter(is_unique).collect())
     }
 
     pub(crate) fn name_of(&self, host: &str) -> Option<&'a str> {
@@ -44,6 +48,8 @@ mod tests {
             ("10.0.0.3:1", Some("debian")),
             ("10.0.0.4:1", Some("five")),
             ("five:1", None),
+            ("10.0.0.6:1", Some("dead")),
+            ("10.0.0.6:1", Some("new")),
         ];
         let peers = peers.map(|(address, name)| Peer {
             address: address.to_owned(),

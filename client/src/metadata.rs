@@ -165,7 +165,7 @@ impl Metadata {
     }
 
     /// Puts the address of a host in the place of its name.
-    pub(crate) fn by_address(&self, name: &PeerName) -> PeerName {
+    pub fn by_address(&self, name: &PeerName) -> PeerName {
         let host = |address: &Address| {
             let host = HostNames::of(&self.peers).host_named(address.host());
             let found = host.and_then(|host| format!("{host}:{}", address.port()).parse().ok());

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::unistd::gethostname;
+use tokio::time::sleep;
 use torus_base::{Backoff, retry};
 use torus_blockstore::{DiskClass, PeerId};
 use torus_client::address::Address;
 use torus_host::mounts::Mount;
-use torus_metadata::{Command, Error, MetadataService, Refusal, Site};
+use torus_metadata::{Command, Error, FeatureLevel, MetadataService, Queries, Refusal, Site};
 
 use crate::mounted::mount_of;
 
@@ -20,6 +21,8 @@ use crate::mounted::mount_of;
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// The pauses between attempts to record the site.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+/// From this level on, the metadata keeps the names of hosts.
+const NAMES_LEVEL: FeatureLevel = FeatureLevel(11);
 
 /// The site of a daemon. `machine` is what the operator calls its machine.
 pub(crate) fn find(address: &Address, machine: Option<&str>, data_dir: &Path) -> Site {
@@ -69,15 +72,23 @@ fn class_at(directory: &Path) -> Option<DiskClass> {
 
 /// Records the site of a registered peer, each part as soon as all members have a version that knows it.
 pub(crate) async fn record(metadata: Arc<dyn MetadataService>, peer: PeerId, site: Site) {
-    let send = |site| metadata.execute(Command::DescribePeer { peer, site });
-    let describe = || async {
-        let sent = send(site.clone()).await;
-        // The class must not wait for the end of an upgrade. This changes nothing when it is repeated.
-        if matches!(sent, Err(Error::Refused(Refusal::Level { .. }))) {
-            send(Site { host_name: None, ..site.clone() }).await?;
+    // An older leader would drop the name, and report success.
+    if site.host_name.is_some() && !knows_names(&*metadata).await {
+        describe(&*metadata, peer, Site { host_name: None, ..site.clone() }).await;
+        let mut pauses = RETRY;
+        while !knows_names(&*metadata).await {
+            sleep(pauses.pause()).await;
         }
-        sent
-    };
+    }
+    describe(&*metadata, peer, site).await;
+}
+
+async fn knows_names(metadata: &dyn MetadataService) -> bool {
+    metadata.level().await.is_ok_and(|level| level >= NAMES_LEVEL)
+}
+
+async fn describe(metadata: &dyn MetadataService, peer: PeerId, site: Site) {
+    let describe = || metadata.execute(Command::DescribePeer { peer, site: site.clone() });
     let should_retry = |error: &Error| {
         tracing::debug!(%error, "cannot record where this peer runs yet");
         matches!(error, Error::Refused(Refusal::Level { .. }))

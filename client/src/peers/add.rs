@@ -101,7 +101,8 @@ pub(super) async fn find(
     let mut last = None;
     let found = wait_for(START_TIMEOUT, async || {
         let metadata = Metadata::read(cluster).await?;
-        for name in names {
+        let names = Vec::from_iter(names.iter().map(|name| metadata.by_address(name)));
+        for name in &names {
             match name {
                 PeerName::Address(address) | PeerName::Host(address) => {
                     // Otherwise no script can mean one peer.
@@ -115,7 +116,7 @@ pub(super) async fn find(
             }
         }
         let statuses = statuses(&metadata).await;
-        match choose(&metadata, names, &statuses) {
+        match choose(&metadata, &names, &statuses) {
             Ok(peers) => Ok(Some((metadata, peers))),
             Err(failure) => {
                 last = Some(failure);
@@ -169,7 +170,6 @@ fn choose(
 ) -> Result<Vec<Peer>, Failure> {
     let mut chosen: Vec<Peer> = Vec::new();
     for name in names {
-        let name = &metadata.by_address(name);
         let named = metadata.peers.iter().filter(|peer| Daemon::from(*peer).is(name));
         let named: Vec<&Peer> = named.collect();
         let status = |peer: &&Peer| statuses.get(&peer.id);

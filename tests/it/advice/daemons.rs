@@ -186,7 +186,9 @@ fn clocks_are_corrected_and_credentials_renewed() {
     follow(cluster, "credentials-expired", "create new ones", |cluster, message| {
         fs::remove_file(&file).unwrap();
         cluster
-            .torusctl(&command(message, "client create").replace("NAME", &format!("ann {options}")))
+            .torusctl(
+                &command(message, "credentials create").replace("NAME", &format!("ann {options}")),
+            )
             .success();
     });
 }

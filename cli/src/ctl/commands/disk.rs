@@ -52,7 +52,7 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
             let _lock = lock()?;
             let target = dir.as_deref().map(|dir| Target::of(dir, new)).transpose()?;
             let (host, session) = open(cluster, new.token_file.as_deref()).await?;
-            let old = host.find(old).map_err(|failure| match dir {
+            let old = host.find(old, &session.metadata).map_err(|failure| match dir {
                 None => failure.with_hint("name the old disk first, and then the new one"),
                 Some(_) => failure,
             })?;
@@ -73,7 +73,7 @@ pub(super) async fn run(cluster: &Cluster, command: &DiskCommand) -> Result<Repo
         DiskCommand::Remove { disk, loss, dry_run } => {
             let _lock = lock()?;
             let (host, session) = open(cluster, None).await?;
-            let disk = host.find(disk)?;
+            let disk = host.find(disk, &session.metadata)?;
             let disks = std::slice::from_ref(disk);
             let check = async |it: &Cluster| leave::check(&session.with(it), disks, *loss).await;
             match dry_run.check(&session.cluster, check).await? {

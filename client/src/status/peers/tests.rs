@@ -61,6 +61,7 @@ fn programs_get_bytes() {
                 "sick_hours": 0
               },
               "host": "127.0.0.1",
+              "host_name": null,
               "id": 1,
               "machine": null,
               "member": true,

@@ -13,6 +13,7 @@ use torus_client::cluster::Cluster;
 use torus_client::credentials::request::{self, Answer, Request};
 use torus_client::credentials::secret_file;
 use torus_client::credentials::token::JoinToken;
+use torus_client::local_daemons::{local_addresses, other_hosts};
 use torus_client::metadata::Metadata;
 use torus_client::{Code, Failure};
 use torus_dial::{
@@ -70,6 +71,9 @@ pub(super) async fn connect(
     token_file: Option<&Path>,
 ) -> Result<Cluster, Failure> {
     let mut addresses = [given.addresses.clone(), host.addresses()?].concat();
+    if given.addresses == local_addresses() {
+        addresses.extend(other_hosts());
+    }
     addresses.sort();
     addresses.dedup();
     let keys = match token_file {

@@ -175,7 +175,7 @@ impl<'a> NewDaemon<'a> {
         let mount = Mount::of(&self.dir)?;
         let mut host = Host::read().await?;
         host.find_peers(&Metadata::without_volumes(&session.cluster).await?)?;
-        let disk = host.find(&self.dir)?;
+        let disk = host.find(&self.dir, &session.metadata)?;
         let peer = disk.peer.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
         let mut text =
             format!("{} is disk {peer} of the cluster, run by {service}.\n", self.dir.display());

@@ -66,9 +66,9 @@ impl Host {
         Ok(Self { config: disks[0].config.clone(), disks, devices })
     }
 
-    /// The daemons of this host, those that they have joined, and some that they have known.
+    /// The daemons of this host, and those that they have joined.
     pub(super) fn addresses(&self) -> Result<Vec<Address>, Failure> {
-        let mut addresses = local_daemons::other_hosts();
+        let mut addresses = Vec::new();
         for Disk { config, .. } in &self.disks {
             let local = Address::new(Ipv4Addr::LOCALHOST.into(), config.ports().peer);
             addresses.push(config.address().cloned().unwrap_or(local));
@@ -132,10 +132,11 @@ impl Host {
     }
 
     /// The disk with this data directory or device, or whose peer has this name.
-    pub(super) fn find(&self, name: &Path) -> Result<&Disk, Failure> {
+    pub(super) fn find(&self, name: &Path, metadata: &Metadata) -> Result<&Disk, Failure> {
         // The directory of a failed disk may not be accessible.
         let dir = directory::resolve(name).or_else(|_| std::path::absolute(name)).ok();
         let peer_name = name.to_str().and_then(|name| name.parse::<PeerName>().ok());
+        let peer_name = peer_name.map(|name| metadata.by_address(&name));
         let has_name = |disk: &&Disk| {
             disk.peer.as_ref().zip(peer_name.as_ref()).is_some_and(|(peer, name)| peer.is(name))
                 || dir.as_ref().is_some_and(|device| disk.is_on(device))
