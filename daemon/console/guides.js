@@ -145,7 +145,11 @@ function replace(cluster, id) {
             : 'Leave the old one in place while it works, so that no copy is missing meanwhile. Look up the new device:',
         ),
         onHost(['disk', 'list']),
-        text('Then use it for DEVICE', hasFailed && '. With --force, the data comes from the other copies', ':'),
+        text(
+          'Then run this, with the new device for DEVICE',
+          hasFailed && '. With --force, the data comes from the other copies',
+          ':',
+        ),
         onHost(old ? ['disk', 'replace', old.address, 'DEVICE', hasFailed && '--force'] : ['disk', 'add', 'DEVICE']),
         offers(cluster.peers),
       ],

@@ -32,6 +32,14 @@ fn on_terminal(cluster: &Cluster, variables: &str, line: &str) -> String {
 }
 
 #[test]
+fn a_new_volume_says_if_it_is_larger_than_the_disks() {
+    let cluster = with_volume();
+    let says = |line| on_terminal(&cluster, "", line).contains("The disks have room for");
+    assert!(says("volume create large 1GiB --copies 1"));
+    assert!(!says("volume create small 1MiB --copies 1"));
+}
+
+#[test]
 fn tables_leave_out_columns_and_states_have_colours() {
     let cluster = with_volume();
     cluster

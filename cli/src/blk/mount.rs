@@ -4,8 +4,10 @@
 //! mounted read-only, and only until the next one.
 
 use std::env;
+use std::ffi::OsStr;
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -24,6 +26,9 @@ use crate::system::{self, cannot, fstab, resolve, run, signatures};
 
 /// The boot does not wait for the cluster, and systemd mounts the volume whenever that answers (systemd.mount(5)).
 const OPTIONS: &str = "_netdev,nofail,x-systemd.device-timeout=infinity,discard,noatime";
+
+/// Has a note with the folder of each snapshot for which that was created.
+const NEW_FOLDERS: &str = "/run/torusblk-folders";
 
 /// Returns what it has done. Can be interrupted and repeated.
 pub(super) async fn mount(
@@ -130,18 +135,39 @@ async fn mount_snapshot(name: &str, folder: &Path) -> Result<String, Failure> {
         };
     }
     check_empty(folder)?;
-    fs::create_dir_all(folder).map_err(cannot("create", folder))?;
     let device = attach_with_scratch(name)?;
-    let mounted = file_system(&device).and_then(|kind| match kind.as_deref() {
-        None => Err(Failure::new(Code::WrongState, format!("{name} has no file system"))),
+    let mounted = file_system(&device).and_then(|kind| {
+        let lack = || Failure::new(Code::WrongState, format!("{name} has no file system"));
         // XFS refuses the UUID of a file system that is mounted.
-        Some("xfs") => mount_at(&device, folder, "ro,nouuid"),
-        Some(_) => mount_at(&device, folder, "ro"),
+        let options = if kind.ok_or_else(lack)? == "xfs" { "ro,nouuid" } else { "ro" };
+        create_folder(name, folder)?;
+        mount_at(&device, folder, options)
     });
     if mounted.is_err() {
         detach(&device.to_string_lossy(), false).await?;
     }
     mounted.map(|()| text)
+}
+
+fn create_folder(snapshot: &str, folder: &Path) -> Result<(), Failure> {
+    if folder.exists() {
+        return Ok(());
+    }
+    let note = note_of(snapshot);
+    system::write(&note, folder.as_os_str().as_bytes()).map_err(cannot("write", &note))?;
+    fs::create_dir_all(folder).map_err(cannot("create", folder))
+}
+
+/// Undoes [`create_folder`], unless the folder is used for something else by now.
+fn remove_folder(snapshot: &str) -> Result<(), Failure> {
+    let note = note_of(snapshot);
+    let _ = fs::read(&note).and_then(|folder| fs::remove_dir(OsStr::from_bytes(&folder)));
+    system::delete(&note)
+}
+
+/// A time can have slashes.
+fn note_of(snapshot: &str) -> PathBuf {
+    Path::new(NEW_FOLDERS).join(snapshot.replace('/', "-"))
 }
 
 /// A file system that was in use has to replay its log. The process that serves the device outlives this one.
@@ -187,6 +213,7 @@ pub(super) async fn unmount(target: &str) -> Result<String, Failure> {
         fstab::remove(point)?;
     }
     if let Source::Snapshot(_) = name.parse()? {
+        remove_folder(name)?;
         return Ok(format!("{name} is no longer mounted. The mount has changed nothing.\n"));
     }
     if service::check_installed().is_ok() {

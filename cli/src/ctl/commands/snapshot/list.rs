@@ -98,7 +98,7 @@ fn text(rows: &[Row<'_>], volumes: &[Volume]) -> String {
         cells.push(clones_of(volume, snapshot, volumes).join(" "));
         cells
     };
-    let mut heading = vec!["SNAPSHOT", ">SIZE"];
+    let mut heading = vec!["SNAPSHOT", ">VOLUME SIZE"];
     heading.extend(has_space.then_some(">FREES"));
     heading.extend(["CREATED", "?>OPEN"]);
     heading.extend(has_protected.then_some("PROTECTED"));
@@ -122,9 +122,9 @@ mod tests {
         let row = |snapshot| Row { volume: &disk, snapshot, frees: None };
         let rows: Vec<_> = disk.snapshots.iter().map(row).collect();
         expect![[r#"
-            SNAPSHOT      SIZE  CREATED               OPEN  CLONES
-            disk@mon  10.0 GiB  2023-11-14T22:13:20Z     0  copy other
-            disk@tue  10.0 GiB  2023-11-14T22:13:20Z     1
+            SNAPSHOT  VOLUME SIZE  CREATED               OPEN  CLONES
+            disk@mon     10.0 GiB  2023-11-14T22:13:20Z     0  copy other
+            disk@tue     10.0 GiB  2023-11-14T22:13:20Z     1
         "#]]
         .assert_eq(&text(&rows, &volumes));
         expect![[r#"{"clones":["copy","other"],"created":"2023-11-14T22:13:20Z","created_ms":1700000000001,"head":{"blocks":1,"epoch":1,"inode":2,"position":{"block":0,"inode":1,"offset":0},"volume":1},"id":1,"name":"mon","owner":null,"protected":false,"readers":0,"size":10737418240}"#]].assert_eq(&records::to_json(records::snapshot(&disk, &disk.snapshots[0], &volumes)).to_string());
