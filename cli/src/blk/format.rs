@@ -23,13 +23,15 @@ pub(super) async fn if_blank(
     device: &Path,
 ) -> Result<(), Failure> {
     let (name, now) = (&before.name, cluster.volume(&before.name).await?);
-    if (now.id, now.epoch.0) != (before.id, before.epoch.0 + 1) {
-        let why = format!("volume {name} was opened by another program meanwhile");
+    if now.id != before.id || now.epoch <= before.epoch || now.lock.is_none() {
+        let why = format!("another program has changed volume {name} meanwhile");
         return Err(Failure::new(Code::Conflict, why).with_hint("repeat the command"));
     }
     let note = Path::new(NOTES).join(name);
     let text_of = |volume: &Volume| format!("{} {}", volume.id, volume.epoch.0);
-    let was_interrupted = fs::read_to_string(&note).is_ok_and(|text| text == text_of(before));
+    // Epochs also skip ahead after an election, so a larger step does not say how often the volume was opened.
+    let was_interrupted = now.epoch.0 == before.epoch.0 + 1
+        && fs::read_to_string(&note).is_ok_and(|text| text == text_of(before));
     if !was_interrupted && !is_blank(&*cluster.meta(), &now).await? {
         let why = format!("volume {name} has no file system, but may have other data");
         return Err(Failure::new(Code::Unsafe, why).with_hint(format!(
