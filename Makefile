@@ -174,7 +174,7 @@ POWER_OPTIONS = --from $(FROM) $(if $(SHORT),--short) $(addprefix --scenario ,$(
 
 test-power: build
 	@tests/setup test-power git $(if $(filter btrfs,$(FS)),test-power-btrfs)
-ifeq ($(filter upgrade,$(or $(SCENARIO),upgrade)),)
+ifeq ($(filter upgrade,$(or $(SCENARIO),$(if $(SHORT),,upgrade))),)
 	@tests/power/run $(POWER_OPTIONS)
 else
 	@$(call BUILD_OLD,$(LAST_RELEASE)) && tests/power/run --old "$$old" $(POWER_OPTIONS)

@@ -41,8 +41,6 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # The upgrade test builds the last release.
-          fetch-depth: 0
       - uses: actions/setup-go@v6
         with:
           go-version: '1.27'
@@ -60,9 +58,9 @@ jobs:
           sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$HOME/micromamba-bin" CC=gcc-14
           CARGO_TARGET_DIR=/var/tmp/torus-target TORUS_CI_STRICT=${{ runner.arch == 'X64' && '1' || '' }} .ci/run
 
-  # Each target of the release check gets a machine, because together they take longer than a job may. A tag needs only the upgrade.
+  # Each target of the release check gets a machine, because together they take longer than a job may.
+  # A change or a tag needs only the upgrade.
   targets:
-    if: github.event_name == 'schedule' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04
     timeout-minutes: 5
     outputs:
@@ -74,7 +72,7 @@ jobs:
       - id: list
         run: |
           targets=$(awk '$1 == "release" { print $3 }' .ci/tiers.txt)
-          [ "$GITHUB_REF_TYPE" != tag ] || targets=test-upgrade
+          [ "$GITHUB_EVENT_NAME" = schedule ] || targets=test-upgrade
           echo "list=$(jq -Rnc '[inputs]' <<<"$targets")" >>"$GITHUB_OUTPUT"
 
   release-check:

@@ -35,7 +35,7 @@ SCENARIOS = {
     "stays-off": Scenario(stays_off.run, short_rounds=2, long_rounds=30, rounds_per_seed=5),
     "first-day": Scenario(first_day.run, short_rounds=0, long_rounds=20, rounds_per_seed=5),
     "chores": Scenario(chores.run, short_rounds=0, long_rounds=18, rounds_per_seed=6),
-    "upgrade": Scenario(upgrade.run, short_rounds=1, long_rounds=10, rounds_per_seed=5),
+    "upgrade": Scenario(upgrade.run, short_rounds=0, long_rounds=10, rounds_per_seed=5),
     "campaign": Scenario(campaign.run, short_rounds=3, long_rounds=100, rounds_per_seed=25),
 }
 
