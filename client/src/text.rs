@@ -17,13 +17,13 @@ pub fn percent(what: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { what as f64 / whole as f64 * 100.0 }
 }
 
-/// `none may fail`, `2 may fail`, `1 host may fail`
+/// `none can fail safely`, `2 can fail safely`, `1 host can fail safely`
 pub fn may_fail(spare: usize, noun: Option<&str>) -> String {
     match (spare, noun) {
-        (0, None) => "none may fail".to_owned(),
-        (0, Some(noun)) => format!("no {noun} may fail"),
-        (_, None) => format!("{spare} may fail"),
-        (_, Some(noun)) => format!("{} may fail", count(spare, noun)),
+        (0, None) => "none can fail safely".to_owned(),
+        (0, Some(noun)) => format!("no {noun} can fail safely"),
+        (_, None) => format!("{spare} can fail safely"),
+        (_, Some(noun)) => format!("{} can fail safely", count(spare, noun)),
     }
 }
 

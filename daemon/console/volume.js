@@ -83,7 +83,7 @@ function details({ info, row, settings, mirror }) {
         'Copies',
         withNote(
           whole(info.replication),
-          info.hosts_may_fail != null && `${count(info.hosts_may_fail, 'host')} may fail`,
+          info.hosts_may_fail != null && `${count(info.hosts_may_fail, 'host')} can fail safely`,
         ),
       ],
       ['Encryption', info.encrypted && 'on'],

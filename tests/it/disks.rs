@@ -100,7 +100,7 @@ fn start_with_faults(cluster: &Cluster, index: usize, file: &Path, faults: &[&st
 #[test]
 fn a_daemon_whose_block_tables_cannot_be_read_still_votes() {
     let mut cluster = Cluster::start(&ClusterOptions { size: "64MiB", ..Default::default() });
-    wait_for_status(&cluster, "3 copies, 1 may fail");
+    wait_for_status(&cluster, "3 copies, 1 can fail safely");
     let (leader, table) = (cluster.leader(), "block/seal-current.blk");
     let [failing, dying] = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.stop(failing);

@@ -31,7 +31,7 @@ pub(crate) fn wait_for_status(cluster: &Cluster, part: &str) {
 fn a_daemon_whose_disk_fails_a_sync_counts_as_dead_but_votes() {
     let mut cluster =
         Cluster::start(&ClusterOptions { replication: 3, size: "256MiB", ..Default::default() });
-    wait_for_status(&cluster, "3 copies, 1 may fail");
+    wait_for_status(&cluster, "3 copies, 1 can fail safely");
     cluster.create_volume("disk", "64MiB");
     let server = cluster.serve("disk");
     let mut history = History::new(2048);

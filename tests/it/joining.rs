@@ -162,7 +162,7 @@ fn two_hosts_and_a_daemon_that_only_votes_survive_the_loss_of_any() {
     let _voter = Process::start("torusd", &mut command, &cluster.folder().join("voter.log"));
     wait_until("it votes", BOUND, || {
         let status = cluster.ctl(&["status"]).success();
-        let votes = status.stdout.contains("3 copies, 1 may fail");
+        let votes = status.stdout.contains("3 copies, 1 can fail safely");
         if votes { Ok(()) } else { Err(status) }
     });
     // It gets its vote before it has registered, and before that change is committed.
@@ -259,7 +259,7 @@ fn status_tells_a_dead_peer_from_one_that_only_this_host_cannot_reach() {
     });
     wait_until("all three vote", BOUND, || {
         let status = host.ctl(&first, &["status"]);
-        let parts = ["3 copies, 1 may fail", "The cluster is healthy"];
+        let parts = ["3 copies, 1 can fail safely", "The cluster is healthy"];
         if parts.iter().all(|part| status.stdout.contains(part)) { Ok(()) } else { Err(status) }
     });
     // Nothing that root sends to the third daemon arrives, unless the daemons send it.

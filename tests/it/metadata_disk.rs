@@ -198,7 +198,7 @@ fn three() -> Cluster {
 fn wait_for_three_voters(cluster: &Cluster) {
     wait_until("three voters", BOUND, || {
         let status = cluster.ctl(&["member", "status"]);
-        if status.stdout.contains("3 copies, 1 may fail") { Ok(()) } else { Err(status) }
+        if status.stdout.contains("3 copies, 1 can fail safely") { Ok(()) } else { Err(status) }
     });
 }
 

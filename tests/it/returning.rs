@@ -37,7 +37,7 @@ impl TwoHosts {
         let voter = Process::start("torusd", &mut command, &cluster.folder().join("voter.log"));
         wait_until("it votes", BOUND, || {
             let status = cluster.ctl(&["status"]).success();
-            let votes = status.stdout.contains("3 copies, 1 may fail");
+            let votes = status.stdout.contains("3 copies, 1 can fail safely");
             if votes { Ok(()) } else { Err(status) }
         });
         cluster.create_volume("disk", "64MiB");

@@ -190,43 +190,43 @@ mod tests {
 
     #[test]
     fn hosts_may_fail_while_votes_and_copies_are_left() {
-        check(3, "a* a* b* b* c* c", expect!["3, 1 may fail; None"]);
-        check(3, "a* b* c* d* e*", expect!["5, 2 may fail; None"]);
-        check(2, "a* b* c* d* e*", expect!["5, 1 may fail; None"]);
-        check(1, "a* b* c*", expect!["3, none may fail; None"]);
-        check(3, "a* a* a* b* c*", expect!["3, none may fail; None"]);
-        check(3, "a* a* a*", expect!["1, none may fail; None"]);
-        check(3, "a* a b* b c* c!", expect!["3, 1 may fail; None"]);
-        check(3, "a* a b* b c*! c!", expect!["3, none may fail; None"]);
+        check(3, "a* a* b* b* c* c", expect!["3, 1 can fail safely; None"]);
+        check(3, "a* b* c* d* e*", expect!["5, 2 can fail safely; None"]);
+        check(2, "a* b* c* d* e*", expect!["5, 1 can fail safely; None"]);
+        check(1, "a* b* c*", expect!["3, none can fail safely; None"]);
+        check(3, "a* a* a* b* c*", expect!["3, none can fail safely; None"]);
+        check(3, "a* a* a*", expect!["1, none can fail safely; None"]);
+        check(3, "a* a b* b c* c!", expect!["3, 1 can fail safely; None"]);
+        check(3, "a* a b* b c*! c!", expect!["3, none can fail safely; None"]);
     }
 
     #[test]
     fn two_hosts_keep_two_copies_apart_but_not_three() {
-        check(2, "a* a b* b c*0", expect!["3, 1 may fail; None"]);
-        check(3, "a* a b* b c*0", expect!["3, none may fail; Some(TooFew(2))"]);
+        check(2, "a* a b* b c*0", expect!["3, 1 can fail safely; None"]);
+        check(3, "a* a b* b c*0", expect!["3, none can fail safely; Some(TooFew(2))"]);
     }
 
     #[test]
     fn hosts_that_only_vote_make_no_cluster_of_one_host() {
-        check(2, "a* a b*0 c*0", expect!["3, none may fail; Some(TooFew(1))"]);
+        check(2, "a* a b*0 c*0", expect!["3, none can fail safely; Some(TooFew(1))"]);
     }
 
     #[test]
     fn addresses_of_one_machine_fail_together() {
-        check(3, "a@m* b@m* c@m*", expect!["3 on one machine, 1 may fail; None"]);
-        check(3, "a@m* b@m* c@n*", expect!["2, none may fail; Some(TooFew(2))"]);
+        check(3, "a@m* b@m* c@m*", expect!["3 on one machine, 1 can fail safely; None"]);
+        check(3, "a@m* b@m* c@n*", expect!["2, none can fail safely; Some(TooFew(2))"]);
         check(
             3,
             "a@m* b@m c@n* d@o*",
-            expect![[r#"3, none may fail; Some(NotApart({"a", "b"}))"#]],
+            expect![[r#"3, none can fail safely; Some(NotApart({"a", "b"}))"#]],
         );
-        check(3, "m/a@m* m/b@m c@n* d@o*", expect!["3, 1 may fail; None"]);
+        check(3, "m/a@m* m/b@m c@n* d@o*", expect!["3, 1 can fail safely; None"]);
     }
 
     #[test]
     fn zones_can_bring_copies_together() {
-        check(2, "r/a* s/a b* c*", expect![[r#"3, none may fail; Some(NotApart({"a"}))"#]]);
-        check(3, "a* a r/b* r/c*", expect![[r#"3, none may fail; Some(NotApart({"a"}))"#]]);
-        check(3, "s/a* s/a r/b* r/c*", expect!["3, 1 may fail; None"]);
+        check(2, "r/a* s/a b* c*", expect![[r#"3, none can fail safely; Some(NotApart({"a"}))"#]]);
+        check(3, "a* a r/b* r/c*", expect![[r#"3, none can fail safely; Some(NotApart({"a"}))"#]]);
+        check(3, "s/a* s/a r/b* r/c*", expect!["3, 1 can fail safely; None"]);
     }
 }

@@ -50,13 +50,13 @@ fn a_first_and_a_third_daemon_are_started() {
     follow(cluster, "no-spare-voter", "add a third daemon", |cluster, message| {
         daemons.push(start_quoted(cluster, message, 2));
     });
-    wait_for_status(cluster, "3 copies, 1 may fail");
+    wait_for_status(cluster, "3 copies, 1 can fail safely");
 }
 
 #[test]
 fn a_majority_is_started_again() {
     let cluster = &mut start(&[1, 1, 1], 3);
-    wait_for_status(cluster, "3 copies, 1 may fail");
+    wait_for_status(cluster, "3 copies, 1 can fail safely");
     let words = "start hosts until 2 of the 3 disks with a vote are up";
     let start_in_turn = |cluster: &mut Cluster, [first, second]: [usize; 2]| {
         cluster.restart(first);
@@ -78,7 +78,7 @@ fn a_majority_is_started_again() {
 #[test]
 fn disks_that_are_too_slow_for_an_election_are_relieved() {
     let cluster = &mut start(&[1, 1, 1], 3);
-    wait_for_status(cluster, "3 copies, 1 may fail");
+    wait_for_status(cluster, "3 copies, 1 can fail safely");
     let leader = cluster.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let faults = inject_each(cluster, others, "fdatasync,fsync:delay_enter=600000");
@@ -108,7 +108,7 @@ fn an_interrupted_change_of_the_voters_is_finished() {
     let faults = inject_each(cluster, [1, 2], HANGING_SYNCS);
     let change = cluster.ctl_begin(&["member", "voters", "3"]);
     follow(cluster, "voters-changing", "wait a few seconds", |_, _| drop((change, faults)));
-    wait_for_status(cluster, "3 copies, 1 may fail");
+    wait_for_status(cluster, "3 copies, 1 can fail safely");
 }
 
 #[test]

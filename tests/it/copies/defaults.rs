@@ -19,7 +19,7 @@ fn present_and_future_volumes_get_the_default_unless_they_have_their_own() {
     let expect =
         |expected: &str| wait_for(&cluster, "backup status", |it| schedules(it) == expected);
     ["own", "plain", "scratch"].iter().for_each(|name| cluster.create_volume(name, "16MiB"));
-    assert!(cluster.ctl_line("status").stdout.contains("No backup of: own, plain, scratch\n"));
+    assert!(cluster.ctl_line("status").stdout.contains("No backup of: own, plain, scratch;"));
     json(&cluster, "volume set own --backups yearly:1");
     json(&cluster, "volume set scratch --backups off");
     json(&cluster, "backup default --backups 2s:2");

@@ -62,7 +62,9 @@ pub(crate) fn without_backup(backups: &BackupStatus, names_max: usize) -> String
     let all = &backups.without_backup;
     match all.split_at(names_max.min(all.len())) {
         ([], _) => String::new(),
-        (names, []) => format!("\nNo backup of: {}\n", names.join(", ")),
+        (names, []) => {
+            format!("\nNo backup of: {}; see 'torusctl backup --help'\n", names.join(", "))
+        }
         (names, rest) => format!(
             "\nNo backup of: {} and {}; see 'torusctl backup status'\n",
             names.join(", "),

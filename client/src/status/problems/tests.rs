@@ -171,7 +171,7 @@ fn a_voter_without_room_for_entries_is_not_part_of_the_majority() {
     group.members[2].role = Role::Voter;
     group.members[2].is_exhausted = true;
     assert_eq!(find(&group, None), []);
-    assert_eq!(group.quorum(), "Metadata  3 copies, none may fail\n");
+    assert_eq!(group.quorum(), "Metadata  3 copies, none can fail safely\n");
     group.members[1].state = State::Down;
     assert_eq!(group.quorum(), "Metadata  3 copies, 2 up: no majority has free space\n");
     expect![[r#"

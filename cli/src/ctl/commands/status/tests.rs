@@ -28,8 +28,8 @@ fn all_is_well() {
             Free      21.0 GiB
             Volumes   2, 1 in use, 20.0 GiB in size
             Copies    no volume lacks copies
-            Metadata  2 copies, none may fail
-            Hosts     1, none may fail
+            Metadata  2 copies, none can fail safely
+            Hosts     1, none can fail safely
 
             ID  ADDRESS          STATE      SIZE           USED  VERSION
              1  127.0.0.1:40001  up     20.0 GiB  5.0 GiB (25%)  0.1.0
@@ -53,7 +53,7 @@ fn each_thing_that_is_wrong_has_a_line() {
             Volumes   2, 1 in use, 20.0 GiB in size
             Copies    missing in 2 volumes
             Metadata  2 copies, 1 up: no majority
-            Hosts     1, none may fail
+            Hosts     1, none can fail safely
 
             ID  ADDRESS          STATE         SIZE           USED  VERSION
              1  127.0.0.1:40001  up        20.0 GiB  5.0 GiB (25%)  0.1.0
@@ -110,7 +110,7 @@ fn without_a_majority_there_is_what_was_known_last() {
             Volumes   2, 1 in use, 20.0 GiB in size
             Copies    missing in 2 volumes
             Metadata  2 copies, 1 up: no majority
-            Hosts     1, none may fail
+            Hosts     1, none can fail safely
 
             ID  ADDRESS          STATE  VOTE         SIZE           USED  VERSION
              1  127.0.0.1:40001  down   voter    20.0 GiB              ?  ?
@@ -151,8 +151,8 @@ fn disks_are_grouped_by_host() {
             Free      28.0 GiB
             Volumes   0, 0 in use, 0 B in size
             Copies    no volume lacks copies
-            Metadata  5 copies, no host may fail
-            Hosts     3, none may fail
+            Metadata  5 copies, no host can fail safely
+            Hosts     3, none can fail safely
 
             ID  ADDRESS    STATE       SIZE            USED  VERSION  DEVICE
                 a          2/2 up  40.0 GiB  10.0 GiB (25%)
