@@ -6,9 +6,8 @@ pub(crate) mod unit;
 
 use std::env;
 use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -47,31 +46,6 @@ pub(crate) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
 /// Adds the action and the path to an I/O error.
 pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
     move |error| Failure::failed(format!("cannot {action} {}: {error}", path.display()))
-}
-
-/// Replaces a file atomically and durably. It keeps its owner and mode; everybody can read a new one.
-pub(crate) fn write(path: &Path, text: impl AsRef<[u8]>) -> io::Result<()> {
-    let former = fs::metadata(path).ok();
-    let path = if former.is_some() { path.canonicalize()? } else { path.to_owned() };
-    let dir = path.parent().ok_or(ErrorKind::InvalidInput)?;
-    create_dir(dir)?;
-    let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(text.as_ref())?;
-    fchown(&file, former.as_ref().map(MetadataExt::uid), former.as_ref().map(MetadataExt::gid))?;
-    let mode = former.map_or(Permissions::from_mode(0o644), |former| former.permissions());
-    file.as_file().set_permissions(mode)?;
-    file.as_file().sync_all()?;
-    file.persist(&path)?;
-    File::open(dir)?.sync_all()
-}
-
-/// Creates a directory if it is missing. Everybody can read it, whatever the umask is.
-pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
-    if dir.exists() {
-        return Ok(());
-    }
-    fs::create_dir(dir)?;
-    fs::set_permissions(dir, Permissions::from_mode(0o755))
 }
 
 pub(crate) fn delete(path: &Path) -> Result<(), Failure> {
@@ -117,17 +91,5 @@ mod tests {
         std::os::unix::fs::symlink(&top, top.join("link")).unwrap();
         assert_eq!(resolve(&top.join("link/a/b/")).unwrap(), top.join("a/b"));
         assert!(resolve(&top.join("a\nb")).is_err() && resolve(&top.join("a/../b")).is_err());
-    }
-
-    #[test]
-    fn a_replaced_file_keeps_its_mode() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("disks/40001.toml");
-        let mode = || fs::metadata(&path).unwrap().mode() & 0o777;
-        write(&path, "one").unwrap();
-        assert_eq!(mode(), 0o644);
-        fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-        write(&path, "two").unwrap();
-        assert_eq!((mode(), fs::read_to_string(&path).unwrap()), (0o600, "two".to_owned()));
     }
 }

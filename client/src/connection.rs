@@ -100,8 +100,7 @@ pub(crate) struct Reached {
 
 /// Describes this process to other clients that find a volume in use.
 pub fn owner(program: &str) -> String {
-    let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
-    format!("{program} on {}, process {}", host.as_deref().unwrap_or("?"), std::process::id())
+    format!("{program} on {}, process {}", torus_host::name(), std::process::id())
 }
 
 /// The part of an [`owner`] that stays when the program is restarted.

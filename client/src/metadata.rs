@@ -179,9 +179,9 @@ impl Metadata {
         }
     }
 
-    /// The daemons with this name: one, or those of a host.
+    /// The daemons with this ID or address: one, or those of a host.
     fn named(&self, name: &PeerName) -> Result<Vec<Daemon>, Failure> {
-        let (mut found, name) = (self.daemons(), &self.by_address(name));
+        let mut found = self.daemons();
         found.retain(|daemon| daemon.is(name));
         match (name, &found[..]) {
             (_, []) => Err(Failure::new(Code::NotFound, format!("there is no disk {name}"))
@@ -196,7 +196,8 @@ impl Metadata {
 
     /// The one daemon with this name. Of several on a host, that is the one at the default port.
     pub fn find(&self, name: &PeerName) -> Result<Daemon, Failure> {
-        match (&self.by_address(name), &self.named(name)?[..]) {
+        let by_address = &self.by_address(name);
+        match (by_address, &self.named(by_address)?[..]) {
             (_, [one]) => Ok(one.clone()),
             (PeerName::Host(address), several) if several.iter().any(|it| it.is_at(address)) => {
                 self.find(&PeerName::Address(address.clone()))
@@ -208,7 +209,8 @@ impl Metadata {
 
     /// The daemons with these names, each once.
     pub fn find_all(&self, names: &[PeerName]) -> Result<Vec<Daemon>, Failure> {
-        let found = names.iter().map(|name| self.named(name)).collect::<Result<Vec<_>, _>>()?;
+        let found = names.iter().map(|name| self.named(&self.by_address(name)));
+        let found = found.collect::<Result<Vec<_>, _>>()?;
         let found: BTreeSet<Daemon> = found.into_iter().flatten().collect();
         Ok(found.into_iter().collect())
     }

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::unistd::gethostname;
 use tokio::time::sleep;
 use torus_base::{Backoff, retry};
 use torus_blockstore::{DiskClass, PeerId};
 use torus_client::address::Address;
 use torus_host::mounts::Mount;
-use torus_metadata::{Command, Error, FeatureLevel, MetadataService, Queries, Refusal, Site};
+use torus_metadata::{Command, Error, MetadataService, Queries, Refusal, Site};
 
 use crate::mounted::mount_of;
 
@@ -21,8 +20,6 @@ use crate::mounted::mount_of;
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// The pauses between attempts to record the site.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-/// From this level on, the metadata keeps the names of hosts.
-const NAMES_LEVEL: FeatureLevel = FeatureLevel(11);
 
 /// The site of a daemon. `machine` is what the operator calls its machine.
 pub(crate) fn find(address: &Address, machine: Option<&str>, data_dir: &Path) -> Site {
@@ -36,7 +33,7 @@ pub(crate) fn find(address: &Address, machine: Option<&str>, data_dir: &Path) ->
         machine: machine.map(str::to_owned).or_else(boot_id).unwrap_or_default(),
         device: mount.map(|it| text(&it.source)).unwrap_or_default(),
         data_dir: data_dir.as_deref().map(text).unwrap_or_default(),
-        host_name: gethostname().ok().and_then(|name| shown_name(address, name.to_str()?)),
+        host_name: shown_name(address, &torus_host::name()),
     }
 }
 
@@ -73,18 +70,18 @@ fn class_at(directory: &Path) -> Option<DiskClass> {
 /// Records the site of a registered peer, each part as soon as all members have a version that knows it.
 pub(crate) async fn record(metadata: Arc<dyn MetadataService>, peer: PeerId, site: Site) {
     // An older leader would drop the name, and report success.
-    if site.host_name.is_some() && !knows_names(&*metadata).await {
+    if site.host_name.is_some() && !keeps_all_of(&site, &*metadata).await {
         describe(&*metadata, peer, Site { host_name: None, ..site.clone() }).await;
         let mut pauses = RETRY;
-        while !knows_names(&*metadata).await {
+        while !keeps_all_of(&site, &*metadata).await {
             sleep(pauses.pause()).await;
         }
     }
     describe(&*metadata, peer, site).await;
 }
 
-async fn knows_names(metadata: &dyn MetadataService) -> bool {
-    metadata.level().await.is_ok_and(|level| level >= NAMES_LEVEL)
+async fn keeps_all_of(site: &Site, metadata: &dyn MetadataService) -> bool {
+    metadata.level().await.is_ok_and(|level| level >= site.level())
 }
 
 async fn describe(metadata: &dyn MetadataService, peer: PeerId, site: Site) {

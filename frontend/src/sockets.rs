@@ -140,10 +140,9 @@ fn passed_sockets(stdio: bool) -> Result<Vec<Listener>, Failure> {
 
 /// The address for clients; if we listen on all addresses, with the name of this host.
 fn reachable(address: SocketAddr) -> String {
-    let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
-    match host {
-        Some(host) if address.ip().is_unspecified() => format!("{host}:{}", address.port()),
-        _ => address.to_string(),
+    match address.ip().is_unspecified() {
+        true => format!("{}:{}", torus_host::name(), address.port()),
+        false => address.to_string(),
     }
 }
 

@@ -2,6 +2,7 @@
 //! the standard streams. It knows nothing of clusters or volumes.
 
 pub mod devices;
+pub mod files;
 pub mod hangup;
 pub mod heap;
 pub mod helpers;
@@ -13,3 +14,8 @@ pub mod mounts;
 pub mod open_files;
 pub mod output;
 pub mod threads;
+
+/// What this host calls itself.
+pub fn name() -> String {
+    sysinfo::System::host_name().unwrap_or_else(|_| "localhost".to_owned())
+}

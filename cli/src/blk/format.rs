@@ -10,9 +10,10 @@ use torus_client::cluster::Cluster;
 use torus_client::credentials::caller;
 use torus_client::volumes::blank::is_blank;
 use torus_client::{Code, Failure};
+use torus_host::files::write;
 use torus_metadata::Volume;
 
-use crate::system::{cannot, delete, run, write};
+use crate::system::{cannot, delete, run};
 
 const NOTES: &str = "/run/torusblk-formatting";
 
@@ -29,8 +30,7 @@ pub(super) async fn if_blank(
     }
     let note = Path::new(NOTES).join(name);
     let text_of = |volume: &Volume| format!("{} {}", volume.id, volume.epoch.0);
-    // Epochs also skip ahead after an election, so a larger step does not say how often the volume was opened.
-    let was_interrupted = now.epoch.0 == before.epoch.0 + 1
+    let was_interrupted = now.has_one_writer_since(before)
         && fs::read_to_string(&note).is_ok_and(|text| text == text_of(before));
     if !was_interrupted && !is_blank(&*cluster.meta(), &now).await? {
         let why = format!("volume {name} has no file system, but may have other data");

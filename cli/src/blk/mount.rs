@@ -18,7 +18,7 @@ use torus_client::volumes::snapshots::second_of;
 use torus_client::{Code, Failure};
 use torus_frontend::attach::detach;
 use torus_frontend::attach::list::{Attached, attached};
-use torus_host::mounts;
+use torus_host::{files, mounts};
 use torus_metadata::{Queries, Volume};
 
 use super::{format, service};
@@ -145,6 +145,7 @@ async fn mount_snapshot(name: &str, folder: &Path) -> Result<String, Failure> {
     });
     if mounted.is_err() {
         detach(&device.to_string_lossy(), false).await?;
+        remove_folder(name)?;
     }
     mounted.map(|()| text)
 }
@@ -154,7 +155,7 @@ fn create_folder(snapshot: &str, folder: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let note = note_of(snapshot);
-    system::write(&note, folder.as_os_str().as_bytes()).map_err(cannot("write", &note))?;
+    files::write(&note, folder.as_os_str().as_bytes()).map_err(cannot("write", &note))?;
     fs::create_dir_all(folder).map_err(cannot("create", folder))
 }
 

@@ -3,7 +3,7 @@
 use std::ffi::CString;
 use std::path::{Path, PathBuf};
 
-use nix::unistd::{self, gethostname, getuid, initgroups, setgid, setuid};
+use nix::unistd::{self, getuid, initgroups, setgid, setuid};
 use torus_client::address::Address;
 use torus_client::clock::now_ms;
 use torus_client::cluster::Cluster;
@@ -107,12 +107,8 @@ pub(super) async fn sign_credentials(
     Ok((id, save(&pem)?))
 }
 
-pub(super) fn host_name() -> String {
-    gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default()
-}
-
 /// The name of this user in the credentials.
 pub(super) fn user_name() -> String {
     let user = unistd::User::from_uid(getuid()).ok().flatten();
-    format!("{}-{}", user.map_or("unknown".to_owned(), |it| it.name), host_name())
+    format!("{}-{}", user.map_or("unknown".to_owned(), |it| it.name), torus_host::name())
 }

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, access};
 use torus_client::Failure;
+use torus_host::files::write;
 use torus_host::mounts;
 
-use super::{cannot, write};
+use super::cannot;
 
 pub(crate) const FSTAB: &str = "/etc/fstab";
 /// `torus.rules` links the devices of volumes here.

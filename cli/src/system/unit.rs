@@ -4,8 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use torus_client::Failure;
+use torus_host::files::write;
 
-use super::{cannot, delete, output, run, write};
+use super::{cannot, delete, output, run};
 
 /// Where systemd finds the units of packages (systemd.unit(5), "Unit File Load Path").
 const DIRS: [&str; 4] = [

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use nix::unistd::{getegid, getgroups};
 use parking_lot::Mutex;
 use torus_dial::{Authority, small_file};
+pub use torus_host::files::write_private as write;
 use torus_host::output;
 
 /// Reads a text file. Fails if other users can read it too.
@@ -58,18 +59,6 @@ pub fn read_authorities(path: &Path) -> io::Result<Vec<Arc<Authority>>> {
         let text = format!("it {flaw}; copy the file from another host of the cluster");
         io::Error::new(io::ErrorKind::InvalidData, text)
     })
-}
-
-/// Writes a file durably, in place of an existing one, and creates its folder.
-pub fn write(path: &Path, text: &str) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(Path::new("."));
-    fs::create_dir_all(dir)?;
-    // Only its owner has access to a temporary file.
-    let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -240,8 +240,7 @@ impl Mail {
             server = server.credentials(Credentials::new(user, password));
         }
         // Strict servers refuse the default, which is 127.0.0.1.
-        let host = nix::unistd::gethostname()?.to_string_lossy().into_owned();
-        let server = server.hello_name(ClientId::Domain(host));
+        let server = server.hello_name(ClientId::Domain(torus_host::name()));
         // The text of its errors includes their causes.
         let sent = server.port(self.port).build::<Tokio1Executor>().send(mail).await;
         // lettre has no kind of error for a missing extension.

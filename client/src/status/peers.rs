@@ -145,7 +145,13 @@ pub struct Work {
 }
 
 impl Row {
-    fn new(metadata: &Metadata, group: &Group, statuses: &Statuses, daemon: Daemon) -> Self {
+    fn new(
+        metadata: &Metadata,
+        group: &Group,
+        statuses: &Statuses,
+        names: &HostNames,
+        daemon: Daemon,
+    ) -> Self {
         let member = group.members.iter().find(|member| Some(member.id) == daemon.id);
         let peer = metadata.peers.iter().find(|peer| Some(peer.id) == daemon.peer());
         let status = peer.and_then(|peer| statuses.get(&peer.id));
@@ -160,7 +166,7 @@ impl Row {
         };
         Self {
             host: daemon.host().map(str::to_owned),
-            host_name: None,
+            host_name: daemon.host().and_then(|host| names.name_of(host)).map(str::to_owned),
             machine: reported(|site| &site.machine),
             data_dir: reported(|site| &site.data_dir),
             device: reported(|site| &site.device),
@@ -325,10 +331,7 @@ impl Peers {
         symptoms: &HealthReports,
     ) -> Self {
         let names = HostNames::of(&metadata.peers);
-        let row = |daemon: Daemon| Row {
-            host_name: daemon.host().and_then(|host| names.name_of(host)).map(str::to_owned),
-            ..Row::new(metadata, group, statuses, daemon)
-        };
+        let row = |daemon| Row::new(metadata, group, statuses, &names, daemon);
         let peers = Vec::from_iter(metadata.daemons().into_iter().map(row));
         let ring = metadata.ring.version.0;
         let is_settled = |row: &Row| {

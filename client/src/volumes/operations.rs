@@ -188,6 +188,14 @@ async fn check_new(
     warnings.await.unwrap_or_else(|failure| vec![rules::not_checked(&failure)])
 }
 
+/// Whether a new volume is larger than the disks. It reads all peers, so it is no part of [`create`].
+pub async fn check_room(cluster: &Cluster, volume: &Volume) -> Option<Warning> {
+    match Metadata::without_volumes(cluster).await {
+        Ok(metadata) => rules::larger_than_disks(volume, &metadata),
+        Err(failure) => Some(rules::not_checked(&failure)),
+    }
+}
+
 /// The first attempt may have ended before it has set the schedules. Returns whether any was missing.
 async fn add_schedules(
     cluster: &Cluster,

@@ -11,7 +11,7 @@ use crate::Failure;
 use crate::backups::schedules::NewSchedules;
 use crate::metadata::Metadata;
 use crate::peers::probe::Statuses;
-use crate::peers::space::{free, usable_in};
+use crate::peers::space::{free, usable_as, usable_in};
 use crate::size::Bytes;
 use crate::status::classes::fewer_zones;
 use crate::status::hosts::Hosts;
@@ -71,6 +71,15 @@ pub(super) fn homeless(volume: &Volume, ring: &Ring) -> Option<Warning> {
             format!("its only copy is spread over {hosts} hosts, so it fails with any of them;"),
             format!("keep it on one with 'torusctl volume set {} --home {home}'", volume.name),
         )
+    })
+}
+
+/// How much of a volume can be written, unless all of it can. `status` reports the same for all volumes together.
+pub(super) fn larger_than_disks(volume: &Volume, metadata: &Metadata) -> Option<Warning> {
+    let room = usable_as(metadata, &metadata.ring, &volume.final_form(&metadata.ring));
+    (1..volume.size).contains(&room).then(|| {
+        let lead = format!("the disks have room for {} of it:", Bytes(room));
+        Warning::with_hint(Code::LargerThanDisks, lead, "add more before it is that full")
     })
 }
 

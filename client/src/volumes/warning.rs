@@ -68,6 +68,8 @@ pub enum WarningCode {
     ClonePurged,
     /// A new schedule separates the volume from those that it was taken together with.
     LeftGroup,
+    /// The disks have room for only a part of a new volume. Only `torusctl` on a terminal checks this.
+    LargerThanDisks,
 }
 
 impl WarningCode {
@@ -100,7 +102,8 @@ impl WarningCode {
             | Self::AppliesToClones
             | Self::SnapshotsNeedParent
             | Self::ClonePurged
-            | Self::LeftGroup => Severity::Notice,
+            | Self::LeftGroup
+            | Self::LargerThanDisks => Severity::Notice,
         }
     }
 }

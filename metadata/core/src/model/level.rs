@@ -148,7 +148,8 @@ impl Healing {
 }
 
 impl Site {
-    pub(crate) fn level(&self) -> FeatureLevel {
+    /// The least level at which the metadata keeps all of it.
+    pub fn level(&self) -> FeatureLevel {
         FeatureLevel(if self.host_name.is_some() { 11 } else { 9 })
     }
 }

@@ -32,6 +32,11 @@ pub(super) fn lift(counter: u64, floor: Option<Floor>) -> u64 {
 }
 
 impl Volume {
+    /// Whether exactly one writer has opened it since it was `before`, also if its epoch has skipped ahead.
+    pub fn has_one_writer_since(&self, before: &Self) -> bool {
+        self.epoch.0.checked_sub(before.epoch.0).is_some_and(|step| step % SKIP == 1)
+    }
+
     /// Assigns `count` INode indexes; returns the first.
     pub(super) fn assign_inodes(&mut self, count: u64, floor: Option<Floor>) -> INodeIndex {
         let last = lift(self.inode_index.0, floor);

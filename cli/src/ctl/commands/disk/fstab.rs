@@ -50,7 +50,7 @@ pub(super) fn mount(device: &Path, point: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     for dir in [Path::new(MOUNT_POINTS), point] {
-        system::create_dir(dir).map_err(cannot("create", dir))?;
+        torus_host::files::create_dir(dir).map_err(cannot("create", dir))?;
     }
     // systemd unmounts a file system of the table whose device it does not know by that UUID yet (systemd.mount(5),
     // "Implicit Dependencies"). Without udev there is nothing to wait for.

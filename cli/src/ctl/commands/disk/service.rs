@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use torus_client::Failure;
 use torus_client::local_daemons;
+use torus_host::files::write;
 
 use super::records::Drive;
 use crate::system::unit::{Unit, lack_of};
-use crate::system::{cannot, delete, run, write};
+use crate::system::{cannot, delete, run};
 
 /// The key of a drop-in that records the drives, because a failed drive cannot report its model and serial number. systemd
 /// ignores keys that begin with `X-` (systemd.unit(5)).

@@ -5,9 +5,7 @@ use std::io::{IsTerminal, stdout};
 use torus_client::backups::schedules::NewSchedules;
 use torus_client::clock::Second;
 use torus_client::cluster::Cluster;
-use torus_client::metadata::Metadata;
 use torus_client::name::Source;
-use torus_client::peers::space::usable_as;
 use torus_client::size::Bytes;
 use torus_client::volumes::creation::NewVolume;
 use torus_client::volumes::history::Ordered;
@@ -15,7 +13,6 @@ use torus_client::volumes::operations::{self, Created, Creation, Origin};
 use torus_client::volumes::settings::Replication;
 use torus_client::volumes::warning::Warned;
 use torus_client::{Failure, checks, records};
-use torus_metadata::Volume;
 
 use crate::ctl::arguments::{CloneVolume, CreateVolume, Start};
 use crate::ctl::progress::Progress;
@@ -25,14 +22,14 @@ pub(super) async fn empty(cluster: &Cluster, arguments: &CreateVolume) -> Result
     let CreateVolume { name, size, rounding, layers, start } = arguments;
     let size = checks::rounded_volume(name, *size, *rounding)?;
     let new = NewVolume { name: name.clone(), size, settings: start.settings.all() };
-    let Warned { value, warnings } = create(cluster, new, Origin::Empty(layers), start).await?;
+    let Warned { value, mut warnings } = create(cluster, new, Origin::Empty(layers), start).await?;
     if !value.is_new {
         return Ok(existing(cluster, &value).await?.with_warnings(warnings));
     }
-    let mut text = format!("Created volume {name} of {}.\n", Bytes(value.volume.size));
+    let text = format!("Created volume {name} of {}.\n", Bytes(value.volume.size));
     // Scripts that create many volumes do not pay for this query.
     if stdout().is_terminal() {
-        text.extend(lack_of_room(cluster, &value.volume).await);
+        warnings.extend(operations::check_room(cluster, &value.volume).await);
     }
     let next = format!(
         "'sudo torusblk mount {name} FOLDER' mounts it on this host; 'torusblk nbdserve {name}' \
@@ -40,15 +37,6 @@ pub(super) async fn empty(cluster: &Cluster, arguments: &CreateVolume) -> Result
     );
     let report = Report::new(text, records::volume(&value.volume, &[]));
     Ok(report.with_changed(true).with_warnings(warnings).with_next_step(next))
-}
-
-/// Says how much of a new volume can be written, unless all of it can. `status` reports the same for all volumes together.
-async fn lack_of_room(cluster: &Cluster, volume: &Volume) -> Option<String> {
-    let metadata = Metadata::without_volumes(cluster).await.ok()?;
-    let room = usable_as(&metadata, &metadata.ring, &volume.final_form(&metadata.ring));
-    (1..volume.size).contains(&room).then(|| {
-        format!("The disks have room for {} of it: add more before it is that full.\n", Bytes(room))
-    })
 }
 
 pub(super) async fn clone(cluster: &Cluster, arguments: &CloneVolume) -> Result<Report, Failure> {

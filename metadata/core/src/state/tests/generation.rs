@@ -158,11 +158,17 @@ fn a_state_that_has_gone_back_assigns_no_epoch_and_no_inode_again() {
         let mut state = State { floor: now_ms.map(crate::state::Floor::at), ..used_state() };
         let lock =
             Command::LockVolume { volume, session: SessionId(8), writer: None, former: None };
+        let before = state.volumes[&volume].clone();
         state.apply(lock).0.unwrap();
+        assert!(state.volumes[&volume].has_one_writer_since(&before));
+        assert!(!before.has_one_writer_since(&before));
         let epoch = state.volumes[&volume].epoch;
         for _ in 0..2 {
             state.apply(Command::ReserveINodes { volume, epoch, count: 5 }).0.unwrap();
         }
+        state.level = FeatureLevel::OWN;
+        state.apply(Command::EvictWriter { volume, epoch }).0.unwrap();
+        assert!(!state.volumes[&volume].has_one_writer_since(&before));
         (epoch.0, state.volumes[&volume].inode_index.0)
     };
     assert_eq!(assigned(None), (2, 13));

@@ -12,7 +12,7 @@ use torus_client::users::{self, NewCredentials, RoleName};
 use torus_dial::{Authority, Credentials, Identity, Name, Role, Security, User, secure_process};
 use uuid::Uuid;
 
-use crate::ctl::first_admin::{host_name, sign_credentials};
+use crate::ctl::first_admin::sign_credentials;
 use crate::system::cannot;
 
 /// `/etc/default/torus` names it.
@@ -28,7 +28,7 @@ pub(super) async fn for_services(cluster: &Cluster) -> Result<Option<String>, Fa
         }));
     }
     let request = NewCredentials {
-        name: Name::from_text(&host_name()).to_string(),
+        name: Name::from_text(&torus_host::name()).to_string(),
         volumes: Vec::new(),
         max_size: None,
         role: RoleName::Operator,
@@ -71,7 +71,7 @@ pub(super) async fn revoke(cluster: &Cluster) -> Result<(), Failure> {
 
 /// The ID of those of the services, unless an admin has put others there, which more hosts may use.
 async fn own(cluster: &Cluster) -> Result<Option<String>, Failure> {
-    let own = User::new(Name::from_text(&host_name()), Role::Operator);
+    let own = User::new(Name::from_text(&torus_host::name()), Role::Operator);
     Ok(listed(cluster).await?.filter(|(_, user)| *user == own).map(|(id, _)| id.to_string()))
 }
 
