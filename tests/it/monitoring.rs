@@ -42,6 +42,9 @@ fn each_daemon_has_the_counters_of_a_client_also_under_a_new_leader() {
     client.read(0, 512).unwrap();
     for port in ports {
         wait_for_answer(port, "/metrics", &counted("request_duration_seconds_count", "write", 10));
+        // Without this bucket, Prometheus computes no quantile.
+        let last_bucket = r#"_bucket{le="+Inf",volume="disk",operation="write"} 10"#;
+        wait_for_answer(port, "/metrics", last_bucket);
         wait_for_answer(port, "/metrics", &counted("bytes_total", "read", 512));
         wait_for_answer(port, "/metrics", "torus_volume_cache_hits_total{volume=\"disk\"} 1\n");
         wait_for_answer(port, "/metrics", "\ntorus_storage_blocks_total 256\n");

@@ -152,7 +152,7 @@ impl Value {
             (Self::Durations(it), _) => {
                 let bounds = Latency::BOUNDS_MICROS.map(|micros| micros as f64 / 1e6);
                 let buckets: Vec<_> =
-                    bounds.into_iter().chain([f64::MAX]).zip(it.buckets).collect();
+                    bounds.into_iter().chain([f64::INFINITY]).zip(it.buckets).collect();
                 to.encode_histogram::<NoLabelSet>(
                     it.sum_micros as f64 / 1e6,
                     it.count(),
