@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::store::{LABEL, Store};
 
 const PREFIX: &str = "index/names-";
@@ -28,7 +28,11 @@ impl Store {
         let is_outdated = |former: &String| {
             parse(former).is_some_and(|(of, former)| of == folder && former & !new == 0)
         };
-        let outdated = self.entries_up_to(LABEL).await?.into_iter().filter(is_outdated);
+        let outdated = match self.entries_up_to(LABEL).await {
+            // Backups go on while the listings are broken.
+            Err(Error::IncompleteList { .. }) => Vec::new(),
+            entries => entries?.into_iter().filter(is_outdated).collect(),
+        };
         // Filters add up, and a store that refuses this deletion refuses that of the new object too.
         if let Err(error) = self.delete(outdated).await {
             tracing::debug!(%error, folder, "the former names of a series stay in the store");

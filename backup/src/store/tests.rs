@@ -94,3 +94,32 @@ async fn a_write_survives_the_prune_of_another_cluster() {
     store.put("index/a/state", &7u64).await.unwrap();
     assert_eq!(store.get::<u64>("index/a/state").await.unwrap(), Some(7));
 }
+
+/// A store whose listings are empty.
+struct Unlisted(InMemory);
+
+#[async_trait(?Send)]
+impl Backend for Unlisted {
+    async fn read(&self, name: &str) -> Result<Option<Bytes>, Cause> {
+        self.0.read(name).await
+    }
+
+    async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Cause> {
+        self.0.write(name, bytes).await
+    }
+
+    async fn names(&self, _: &str) -> Result<Vec<String>, Cause> {
+        Ok(Vec::new())
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Cause> {
+        self.0.remove(name).await
+    }
+}
+
+#[tokio::test]
+async fn a_series_is_announced_although_the_listings_are_empty() {
+    let store = Store::in_memory(Box::new(Unlisted(InMemory::new()))).await;
+    store.announce("a", None).await.unwrap();
+    assert_eq!(store.get(&store.announcement("a", None)).await.unwrap(), Some(()));
+}
