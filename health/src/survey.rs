@@ -67,12 +67,14 @@ impl Tally {
             self.is_moving |= !batch.is_empty();
             let found = poll.ask_all(batch.iter().map(|it| it.block).collect()).await?;
             batch.retain(|placed| !self.add_complete(poll, placed, &found));
-            // A block may have moved from a peer that answered later to one that answered earlier.
+            // A block may have moved from a peer that answered later to one that answered earlier, or a restore may have
+            // stored it just now.
             let is_unseen = |block: &BlockRef| {
                 poll.situation.machines.margin(&sound(poll, &found, *block)).is_none()
             };
             let again =
                 poll.ask_all(batch.iter().map(|it| it.block).filter(is_unseen).collect()).await?;
+            batch.retain(|placed| !self.add_complete(poll, placed, &again));
             for placed in &batch {
                 let parts = again.get(&placed.block).or(found.get(&placed.block));
                 self.add_flawed(poll, placed, parts.cloned().unwrap_or_default()).await?;
@@ -181,4 +183,67 @@ fn sound(poll: &PeerPoll, found: &BTreeMap<BlockRef, Vec<Part>>, block: BlockRef
 
 fn held<'a>(parts: impl Iterator<Item = &'a Part>) -> Vec<Held> {
     parts.map(|part| (part.peer, part.name.piece())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::FutureExt;
+    use futures::future::ready;
+    use tokio::sync::watch;
+    use torus_blockstore::{BlockIndex, BlockKind, BlockState, INodeIndex, Seal};
+    use torus_distributor::{
+        HealthMap, PeerFuture, Peers, Placer, Request, Response, Status, Usage,
+    };
+    use torus_metadata_core::Revision;
+
+    use super::*;
+    use crate::poll::Answer;
+    use crate::verdict::tests::{id, situation, volume_with};
+
+    /// A peer that has the blocks from its third answer on.
+    struct Filling(AtomicUsize);
+
+    impl Peers for Filling {
+        fn request(&self, _: PeerId, request: Request) -> PeerFuture {
+            let Request::Parts(blocks) = request else { panic!("it is only asked for parts") };
+            let is_stored = self.0.fetch_add(1, Ordering::Relaxed) >= 2;
+            let state = is_stored.then_some(BlockState::Sealed(Seal { length: 1, crc: 0 }));
+            ready(Ok(Response::Parts(blocks.into_iter().map(|it| (it, state)).collect()))).boxed()
+        }
+
+        fn local(&self) -> Option<PeerId> {
+            None
+        }
+
+        fn health(&self) -> watch::Receiver<HealthMap> {
+            watch::channel(HealthMap::default()).1
+        }
+
+        fn usage(&self, _: PeerId) -> Option<Usage> {
+            None
+        }
+    }
+
+    #[tokio::test]
+    async fn a_block_that_is_stored_during_the_census_lacks_no_copy() {
+        let (situation, volume) = (situation(1, "a"), volume_with(None));
+        let answer = Answer { status: Status::default(), damage: Some(BlockBits::default()) };
+        let poll = PeerPoll {
+            path: Arc::new(Filling(0.into())),
+            revision: Revision(1),
+            placer: Placer::new(&situation.ring),
+            situation,
+            answers: [(id(0), answer)].into(),
+            leaving: [].into(),
+            shared: Default::default(),
+        };
+        let (inode, index) = (INodeIndex(1), BlockIndex(0));
+        let block = BlockRef { volume: volume.id, kind: BlockKind::Data, inode, index };
+        let tally = Tally::of(&poll, &[volume], &[block].into_iter().collect()).await.unwrap();
+        assert!(tally.flawed.is_empty(), "{tally:?}");
+        assert_eq!(tally.holders, [id(0)].into());
+    }
 }
