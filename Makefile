@@ -163,7 +163,7 @@ RELEASE_BEFORE = $(word 2,$(shell packaging/released))
 BUILD_OLD = old=$(or $(OLD),$$(bench/binaries-of --for-tests $(1)))
 
 test-upgrade: build
-	@tests/setup test git
+	@tests/setup test root git
 	@$(call BUILD_OLD,$(LAST_RELEASE)) && tests/scripts/upgrade "$$old" $(if $(SHORT),--short)
 ifeq ($(SHORT)$(OLD),)
 	@$(call BUILD_OLD,$(RELEASE_BEFORE)) && tests/scripts/upgrade "$$old"
