@@ -17,5 +17,6 @@ pub mod threads;
 
 /// What this host calls itself.
 pub fn name() -> String {
-    sysinfo::System::host_name().unwrap_or_else(|_| "localhost".to_owned())
+    // It fails only for a buffer that is too small (gethostname(2)).
+    nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned()
 }
